@@ -90,7 +90,7 @@ class Call(BaseCall):
 
         source = items()
         while True:
-            valid = await asyncio.ensure_future(anext(source))  # a task per item, as with wait_for before Python 3.12
+            valid = await asyncio.ensure_future(anext(source))  # a task per item
             self.result["late_items"] += not valid
 
     async def describe(self):

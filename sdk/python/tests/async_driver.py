@@ -36,7 +36,7 @@ async def watch(grant, command, stop, held_until):
 async def hold(acquire, command, stop):
     try:
         grant = await acquire
-    except (mortise.HeldError, mortise.UnavailableError, asyncio.CancelledError):
+    except mortise.HeldError, mortise.UnavailableError, asyncio.CancelledError:
         return emit(command, "abandoned")
     except mortise.MortiseError as e:
         return emit(command, "abandoned", error=repr(e))

@@ -53,7 +53,7 @@ class Holder:
         with self.mutex:
             try:
                 self.grant = client.lock(command["name"], on_lost=self.on_lost, **options(command))
-            except (mortise.HeldError, mortise.UnavailableError):
+            except mortise.HeldError, mortise.UnavailableError:
                 return emit(command, "abandoned")
             except mortise.MortiseError as e:
                 return emit(command, "abandoned", error=repr(e))

@@ -138,11 +138,11 @@ def test_idle_client_has_no_thread(connect, name):
 
 
 def test_close_at_exit(b, name):
-    """Python 3.12.1 starts no threads at exit. The program makes every version behave like that."""
+    """close needs no new thread, which a process at its limit cannot start."""
     program = f"""if True:
         import _thread, atexit, mortise, threading
         def refuse(*_):
-            raise RuntimeError("can't create new thread at interpreter shutdown")
+            raise RuntimeError("can't create new thread")
         def stop_threads():
             _thread.start_new_thread = threading.Thread.start = refuse
         client, unused = mortise.Client.from_env(ttl=600), mortise.Client.from_env()

@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import functools
 import socket
-import sys
 
 import pytest
 
@@ -55,7 +54,7 @@ def test_blocking_client_is_not_awaited():
             pass
 
     with mortise.Client(NOWHERE) as client:
-        for main in (awaits, enters) if sys.version_info < (3, 14) else (awaits,):  # 3.14 has no BEFORE_ASYNC_WITH
+        for main in (awaits, enters):
             pytest.raises(mortise.InvalidError, asyncio.run, main()).match("use AsyncClient")
 
 

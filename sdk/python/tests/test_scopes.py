@@ -213,7 +213,7 @@ def test_block_is_cancelled_again_after_another_task_has_awaited_the_resumption(
             with suppress(asyncio.CancelledError):
                 await asyncio.Future()
             rig.restore()
-            await asyncio.create_task(grant.wait_resumed())  # as wait_for does in Python 3.11
+            await asyncio.create_task(grant.wait_resumed())
             rig.run_out()
             await asyncio.Future()
 
@@ -248,6 +248,22 @@ def test_campaign_continues_if_a_task_group_reports_the_loss(name, max_suspend, 
         assert (campaign.cancelled(), len(terms)) == (cancelled, 1 if cancelled else 2)
 
     rig.run(test)
+
+
+def test_campaign_continues_after_a_leader_has_cancelled_itself(name):
+    rig, terms = Rig(mortise.AsyncClient), []
+
+    async def lead(grant):
+        terms.append(grant)
+        if len(terms) == 1:
+            asyncio.current_task().cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            rig.skipped += NEVER_EXPIRES
+            grant.check()
+
+    rig.run(lambda: rig.client.campaign(name, lead))
+    assert len(terms) == 2
 
 
 def test_nested_acquire_fails_at_once(rig, name):

@@ -1,7 +1,5 @@
 """The asyncio API."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math
@@ -10,7 +8,7 @@ import weakref
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 from . import _base, _cancellation, _clock, _options, _reservations
 from ._asyncio_driver import AsyncioDriver, LoopDrivers
@@ -24,8 +22,6 @@ from ._errors import LostError
 from ._generators import reject_block_in_generator
 from ._kinds import Tier
 from ._options import LockOptions
-
-T = TypeVar("T")
 
 # The task of a campaign acts for the task that awaits it.
 _campaign_owners: weakref.WeakKeyDictionary[asyncio.Task[Any], object] = weakref.WeakKeyDictionary()
@@ -197,7 +193,7 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
         duration = self._checked_min_hold(duration)
         return await self._request(partial(Engine.set_min_hold, hold=self._hold, duration=duration))
 
-    async def _request(self, run: Callable[..., Coroutine[Any, Any, T]]) -> T:
+    async def _request[T](self, run: Callable[..., Coroutine[Any, Any, T]]) -> T:
         """Run an operation that takes the argument until, within the request timeout."""
         until = _clock.now() + self._driver.config.request_timeout
         return await self._driver.run(partial(run, until=until), until=until)
@@ -212,7 +208,7 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
             self._driver.post(self._hold.close)
 
     def _uncancel_leftovers(self) -> None:
-        """Withdraw the cancellations that a leader has left counted, as a TaskGroup can before Python 3.13.
+        """Withdraw the cancellations that a leader has left counted, such as those of its own watchdog.
 
         wait_resumed would take them for a request to end the campaign.
         """
@@ -220,7 +216,7 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
             self._task.uncancel()
 
     @types.coroutine
-    def _guard(self, work: Awaitable[T]) -> Generator[Any, None, T]:
+    def _guard[T](self, work: Awaitable[T]) -> Generator[Any, None, T]:
         """Await work in the block, and compare the clock before each of its steps (H3).
 
         After synchronous work or a pause, the event loop runs the tasks that are ready before the timers.
@@ -256,10 +252,7 @@ class AsyncGrants(BaseGrants[AsyncGrant], _AsyncHandle):
         engine.scheduler.effects.append(Callback(self._interrupt, next(t for t in self._terms if t.is_set)))
 
 
-H = TypeVar("H", bound=_AsyncHandle)
-
-
-class Acquire(Coroutine[Any, Any, H]):
+class Acquire[H: _AsyncHandle](Coroutine[Any, Any, H]):
     """The result of lock or lock_all: a coroutine that returns the grant, and can be used in `async with` directly."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, H]) -> None:
@@ -373,7 +366,7 @@ class AsyncClient(BaseClient):
         end = partial(_reservations.end, name, options, partial(AsyncGrant, driver), until)
         return await driver.run(partial(end, owner=_owner(), hook=self._bind_hook()), until=until)
 
-    async def campaign(
+    async def campaign[T](
         self, name: str, lead: Callable[[AsyncGrant], Awaitable[T]], **options: Unpack[LockOptions]
     ) -> T:
         """Like Client.campaign. lead runs in a separate task, which is cancelled once the grant is invalid.

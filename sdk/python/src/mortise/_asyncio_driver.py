@@ -1,7 +1,5 @@
 """Runs an Engine on an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math
@@ -11,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from . import _base, _clock, _network
 from ._asyncio_stream import AsyncioStream
@@ -21,8 +19,6 @@ from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Lookup
 from ._errors import InvalidError
 from ._options import Config, Endpoint
-
-T = TypeVar("T")
 
 # The loop runs all ready tasks before it reads the response to a renewal, so further operations wait for their turn.
 _STARTS_PER_ITERATION = 512
@@ -78,7 +74,7 @@ class AsyncioDriver:
             self._posted, self._timer_at = False, math.inf
             self._turns.clear()
 
-    async def run(
+    async def run[T](
         self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True, until: float = math.inf
     ) -> T:
         """Return the result of an operation. It is undone if this raises."""

@@ -1,7 +1,5 @@
 """The parts of the API that do not wait, and are therefore the same with and without asyncio."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import math
@@ -10,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 from . import _clock, _network, _options
 from ._core.hold import Hold
@@ -312,10 +310,7 @@ class BaseGrant(Handle):
         return f"<{type(self).__name__} {self.name!r}{f' token={self.token}' if self.fenced else ''}>"
 
 
-G = TypeVar("G", bound=BaseGrant)
-
-
-class BaseGrants(Handle, Mapping[str, G]):
+class BaseGrants[G: BaseGrant](Handle, Mapping[str, G]):
     def __init__(self, grants: list[G]) -> None:
         self._grants = {grant.name: grant for grant in grants}
         self._first_terms = {grant: grant._term for grant in grants}

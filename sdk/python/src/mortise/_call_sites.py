@@ -5,7 +5,6 @@ caller's bytecode shows such a mistake in time. Instructions that this module do
 """
 
 import dis
-import itertools
 import sys
 from collections.abc import Iterator
 from types import CodeType
@@ -20,10 +19,6 @@ _NOT_A_CONTEXT = (
     "write `handle = client.reserve(...)`, and then `with client.claim(handle):` where the work runs"
 )
 _MAX_CACHED = 4096
-# These instructions come between a call and the use of its result, which they may await or copy.
-_PASSING = frozenset(
-    ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "CLEANUP_THROW", "END_SEND")
-) | {"PRECALL", "COPY"}
 
 
 class _Uses(NamedTuple):
@@ -49,7 +44,7 @@ def _applications(instructions: list[dis.Instruction]) -> Iterator[dis.Instructi
     for instruction in instructions:
         if defined and instruction.opname == "CALL" and instruction.arg == 0:
             yield instruction
-        elif instruction.opname not in ("PRECALL", "SET_FUNCTION_ATTRIBUTE"):
+        elif instruction.opname != "SET_FUNCTION_ATTRIBUTE":
             defined = instruction.opname == "MAKE_FUNCTION"
 
 
@@ -62,21 +57,23 @@ def _entered(instructions: list[dis.Instruction]) -> Iterator[int]:
     """Yield the offsets of the expressions whose values a with statement or an ExitStack enters."""
     stacks: set[tuple[int | None, int] | None] = set()  # the starts of the pending calls of enter_context
     branches: dict[int, list[int]] = {}  # the offsets of the other values of a conditional expression, by its end
-    begin, previous = 0, ""
+    others: list[int] = []  # those of the current expression
+    begin, previous, awaits = 0, "", False
     for i in instructions:
+        others += branches.pop(i.offset, ())
         if i.argval in ("enter_context", "enter_async_context") and _start(i):
             stacks.add(_start(i))
         calls_stack = i.opname == "CALL" and _start(i) in stacks
         if calls_stack:
             stacks.remove(_start(i))  # a chained call has the same start
-        if calls_stack or i.opname in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"):
-            yield from (*range(begin, i.offset), *branches.get(i.offset, ()))
+        if calls_stack or i.opname == "LOAD_SPECIAL":
+            yield from (*range(begin, i.offset), *others)
         if i.opname == "JUMP_FORWARD":
             branches.setdefault(i.argval, []).extend(range(begin, i.offset))
-        awaits = previous == "GET_AWAITABLE" and i.opname == "LOAD_CONST"
+        awaits = i.opname == "GET_AWAITABLE" or (awaits and previous != "END_SEND")
         assigns = previous == "COPY" and i.opname.startswith("STORE_")
-        if not (i.opname in _PASSING or awaits or assigns):
-            begin = i.offset
+        if not (awaits or assigns or i.opname == "COPY"):
+            begin, others = i.offset, []
         previous = i.opname
 
 
@@ -84,9 +81,9 @@ def _find_uses(code: CodeType) -> _Uses:
     instructions = list(dis.get_instructions(code))
     applied_at = {end: i.offset for i in _applications(instructions) if (end := _end(i))}
     uses = _Uses(code, set(), set(), set(_entered(instructions)))
-    for call, following in itertools.pairwise(instructions):
+    for call, following, third in zip(instructions, instructions[1:], instructions[2:], strict=False):
         offsets = range(call.offset, following.offset)  # a frame can point into the instruction's inline cache
-        if following.opname in ("GET_AWAITABLE", "BEFORE_ASYNC_WITH"):
+        if following.opname == "GET_AWAITABLE" or (third.opname, third.argrepr) == ("LOAD_SPECIAL", "__aexit__"):
             uses.awaited.update(offsets)
         elif (end := _end(call)) and call.offset < applied_at.get(end, 0):
             uses.decorating.update(offsets)

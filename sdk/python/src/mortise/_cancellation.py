@@ -1,20 +1,16 @@
 """Repeats a cancellation that a task has swallowed.
 
-asyncio delivers a cancellation once, and a library can lose it, as wait_for does in Python 3.11 if its result arrives
-at the same time. Repeating every cancellation would interrupt `finally` clauses, so only a task that no longer handles
-its CancelledError is cancelled again. asyncio has no public way to see that, or to see which tasks a task awaits.
+asyncio delivers a cancellation once, and a library can lose it. Repeating every cancellation would interrupt `finally`
+clauses, so only a task that no longer handles its CancelledError is cancelled again. asyncio has no public way to see
+that, or to see which tasks a task awaits.
 """
-
-from __future__ import annotations
 
 import asyncio
 import gc
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ._errors import LostError
-
-T = TypeVar("T")
 
 INTERVAL = 0.1
 """The time between two checks. With the default TTL, it is a third of the margin of a deadline (H2)."""
@@ -104,7 +100,7 @@ class _Supervisor(asyncio.Future[None]):
             self.get_loop().call_later(INTERVAL, self._check)
 
 
-async def supervise(work: Coroutine[Any, Any, T], on_swallowed: Callable[[], object]) -> T:
+async def supervise[T](work: Coroutine[Any, Any, T], on_swallowed: Callable[[], object]) -> T:
     """Await work so that it cannot lose the cancellation of the calling task.
 
     work runs in a task of its own. Within one task, the caller's cancellation could not be told from that of a timeout

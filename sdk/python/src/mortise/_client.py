@@ -1,7 +1,5 @@
 """The blocking API."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import math
@@ -11,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Self, Unpack, cast
 
 from . import _base, _clock, _options, _reservations
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
@@ -24,8 +22,6 @@ from ._kinds import Tier
 from ._options import LockOptions
 from ._statement import SignalSafeContext
 from ._thread_driver import ThreadDriver
-
-T = TypeVar("T")
 
 _current_owner: ContextVar[tuple[int, object]] = ContextVar("mortise_owner")
 
@@ -49,7 +45,7 @@ def _reject_coroutines(**functions: object) -> None:
             raise InvalidTypeError(f"{argument} must not be a coroutine function; use AsyncClient")
 
 
-def _finished(result: T) -> T:
+def _finished[T](result: T) -> T:
     """Return the result of a leader, unless it is work that would run after the release."""
     if inspect.iscoroutine(result):
         result.close()
@@ -68,7 +64,7 @@ class _BlockingHandle(Handle, SignalSafeContext):
     _on_exit_stack = False
 
     def __enter__(self) -> Self:
-        # In Python 3.15, ExitStack looks up __exit__ as a with statement does, but pop_all drops it to keep the lock.
+        # ExitStack looks up __exit__ as a with statement does, but pop_all drops it to keep the lock.
         caller = sys._getframe().f_back
         self._on_exit_stack = caller is not None and caller.f_code.co_name == "enter_context"
         self._begin_block(_owner())
@@ -170,7 +166,7 @@ class Grant(BaseGrant, _BlockingHandle):
         duration = self._checked_min_hold(duration)
         return self._request(partial(Engine.set_min_hold, hold=self._hold, duration=duration))
 
-    def _request(self, run: Callable[..., Coroutine[Any, Any, T]]) -> T:
+    def _request[T](self, run: Callable[..., Coroutine[Any, Any, T]]) -> T:
         """Run an operation that takes the argument until, within the request timeout."""
         until = _clock.now() + self._driver.config.request_timeout
         return self._driver.run(partial(run, until=until), until=until)
@@ -301,7 +297,7 @@ class Client(BaseClient):
         end = partial(_reservations.end, name, options, partial(Grant, driver), until)
         return driver.run(partial(end, owner=_owner(), hook=self._bind_hook()), until=until)
 
-    def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
+    def campaign[T](self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
         """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.
 
         If the lock is lost, or lead resigns by releasing it, the client campaigns again. If a suspension has

@@ -1,7 +1,5 @@
 """One connection for each gateway. It follows the section "The socket" of the client protocol, and performs no I/O."""
 
-from __future__ import annotations
-
 import itertools
 from collections import OrderedDict
 from collections.abc import Callable

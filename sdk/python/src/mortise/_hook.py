@@ -1,7 +1,5 @@
 """The interface through which an application observes its locks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A queue that takes no lock in Python code; _thread_driver explains why."""
 
-from __future__ import annotations
-
 import _thread
 import queue
 from collections.abc import Callable

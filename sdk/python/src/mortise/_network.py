@@ -1,7 +1,5 @@
 """What both drivers need of the engine, TLS and DNS."""
 
-from __future__ import annotations
-
 import logging
 import os
 import random

@@ -1,7 +1,5 @@
 """Runs a hook on a thread of its own, so that it can neither block nor fail the engine."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextvars

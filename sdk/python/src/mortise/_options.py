@@ -1,7 +1,5 @@
 """The arguments of clients and acquires, and their validation."""
 
-from __future__ import annotations
-
 import inspect
 import ipaddress
 import math

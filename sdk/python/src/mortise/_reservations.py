@@ -1,7 +1,5 @@
 """The handles of reservations, and the acquires that reserve and claim."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import secrets

@@ -1,7 +1,5 @@
 """The streams of the blocking client: non-blocking sockets, which a single thread serves."""
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

@@ -9,8 +9,6 @@ the statement ends. The finalizer belongs to that result. property and partial c
 no handler runs before it exists.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -26,7 +24,7 @@ class _BoundExit(partial[None]):
 
 
 class _ExitProperty(property):
-    __call__ = staticmethod(_call_exit)  # ExitStack calls type(context).__exit__(context, ...)
+    __call__ = staticmethod(_call_exit)  # unittest calls type(context).__exit__(context, ...)
 
 
 class SignalSafeContext(ABC):

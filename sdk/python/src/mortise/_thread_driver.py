@@ -10,8 +10,6 @@ therefore needs no new thread to renew, to release, to close or to report a loss
 gevent can replace the threads and queues after this module is imported, so it looks them up on each use.
 """
 
-from __future__ import annotations
-
 import _thread
 import atexit
 import math
@@ -23,7 +21,7 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from . import _base, _clock, _network
 from ._connections import Connection, Connections
@@ -34,8 +32,6 @@ from ._errors import UnavailableError
 from ._mailbox import Mailbox
 from ._options import Config
 from ._sockets import Poller, SocketStream
-
-T = TypeVar("T")
 
 _MESSAGES_PER_STEP = 1024
 
@@ -87,14 +83,14 @@ class ThreadDriver:
         """A finalizer can run on the engine's thread, or after the exiting interpreter has stopped that thread."""
         return not sys.is_finalizing() and _thread.get_ident() != self._thread_id
 
-    def clean_up(self, run: Callable[[Engine], Coroutine[Any, Any, T]], until: float = math.inf) -> T | None:
+    def clean_up[T](self, run: Callable[[Engine], Coroutine[Any, Any, T]], until: float = math.inf) -> T | None:
         """Like run, for a release or close. Where the caller cannot wait, it only queues the operation."""
         if self._can_wait():
             return self.run(run, cancellable=False, until=until)
         self.mailbox.queue.put(partial(self.engine.start, Operation(run, lambda _: None, cancellable=False)))
         return None
 
-    def run(
+    def run[T](
         self,
         run: Callable[[Engine], Coroutine[Any, Any, T]],
         cancellable: bool = True,

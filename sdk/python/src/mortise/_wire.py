@@ -1,7 +1,5 @@
 """The bytes of the socket: its handshake, its frames and their JSON."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import Iterator
@@ -188,5 +186,5 @@ class Frames:
             id, more, window = entry["id"], entry.get("more", False), entry.get("window")
             window = max(window, 0) if type(window) is int else 0  # an invalid window does not spoil the reply
             return id, Response(entry["status"], self.cluster_id, entry["body"], more=more, window=window)
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise ValueError("a message is not from a gateway") from None

@@ -10,8 +10,6 @@ check joins the caller's transaction, and transaction runs one of its own.
 The table is that of the other SDKs; docs/use/fencing.md explains it.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re
@@ -28,7 +26,7 @@ __all__ = ["Dialect", "async_check", "async_transaction", "check", "ddl", "trans
 Dialect = Literal["postgres", "mysql", "sqlite"]
 
 _Rows = Sequence[Any]
-_Steps = Generator[str, _Rows, None]  # yields statements, and receives their rows
+_Steps = Generator[str, _Rows]  # yields statements, and receives their rows
 
 _DRIVERS: dict[str, Dialect] = {
     **dict.fromkeys(["psycopg", "psycopg2", "asyncpg"], "postgres"),

@@ -10,8 +10,6 @@ Example::
 It needs Linux or macOS, and the server binary, which comes with mortise-lock[testing].
 """
 
-from __future__ import annotations
-
 import atexit
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The requests of an acquire, and whether they may have had an effect (H8, H9)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The slots, retries and hedges of a call (H11, H12)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,14 +1,12 @@
 """The operations of a client."""
 
-from __future__ import annotations
-
 import logging
 import math
 import random
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from .._errors import HeldError, InvalidError, MortiseError, UnavailableError
 from .._hook import NO_TRACE, AcquireInfo, Hook, Trace
@@ -24,7 +22,6 @@ from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
 from .transport import Json, Transport, is_transient
 from .window import Work
 
-T = TypeVar("T")
 Undo = Callable[[float], Coroutine[Any, Any, object]]  # takes the time at which it must end
 
 _ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
@@ -32,7 +29,7 @@ _MAX_FAST_TOKEN = 1 << 50
 _OUTLASTED = "the claim of %r has outlasted its reservation by %.1f s; reserve for longer, or extend the reservation"
 
 
-class Operation(Generic[T]):
+class Operation[T]:
     """A call of the application. If it is cancellable, closing the client ends it.
 
     Any other takes its first step when it starts, so that a release or close takes effect even if it is abandoned.
@@ -79,7 +76,7 @@ def _holds_of(result: object) -> list[Hold]:
     return [result.hold] if isinstance(result, Acquired) else result.holds if isinstance(result, AcquiredAll) else []
 
 
-def hand_over(task: Task[T]) -> T:
+def hand_over[T](task: Task[T]) -> T:
     """Return the result of an operation for the application, on any thread.
 
     It raises if that has a grant whose minimum hold and lock-delay the engine has already voided (H9). A grant
@@ -125,7 +122,7 @@ class Engine:
         self._closing: Task[None] | None = None
         self._undoing: dict[Task[Any], Undo] = {}
 
-    def start(self, operation: Operation[T]) -> None:
+    def start[T](self, operation: Operation[T]) -> None:
         def on_done(task: Task[T]) -> None:
             del self._operations[task]
             operation.on_done(task)
@@ -239,7 +236,7 @@ class Engine:
                 await self.scheduler.wait(until, task.done)
             raise
 
-    async def _while_valid(self, holds: list[Hold], operation: Operation[T]) -> T:
+    async def _while_valid[T](self, holds: list[Hold], operation: Operation[T]) -> T:
         """Return the result of an operation, or undo it and raise LostError once one of the holds is invalid."""
         self.start(operation)
         assert operation.task

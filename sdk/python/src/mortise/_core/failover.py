@@ -1,7 +1,5 @@
 """The choice of a gateway for every request. It follows the section Failover of the client protocol."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The windows of a client, and the tasks that hand out their slots."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The state of a grant."""
 
-from __future__ import annotations
-
 import logging
 import math
 import weakref

@@ -1,7 +1,5 @@
 """The timers of holds that are renewed together, and the leases of the fast tier."""
 
-from __future__ import annotations
-
 import logging
 import math
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The schedule of renewals. It follows H5 and the section Failover of the client protocol."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

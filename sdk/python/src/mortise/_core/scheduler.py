@@ -1,7 +1,5 @@
 """Coroutines that wait only for flags and for the time that a driver supplies."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import logging
@@ -13,11 +11,10 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from .._errors import MortiseError
 
-T = TypeVar("T")
 _Wait = tuple[float, tuple["Flag", ...]]
 _Timer = tuple[float, int, "Task[Any]", _Wait | None]
 
@@ -64,7 +61,7 @@ class Flag:
             task.wake(self._priority)
 
 
-class Task(Generic[T]):
+class Task[T]:
     """A running coroutine. Closing the client does not wait for a daemon.
 
     A task that is overdue has reached the limit of its caller. It then precedes the other tasks of its priority.
@@ -158,7 +155,7 @@ class Scheduler:
     def idle(self) -> bool:
         return not (self.effects or any(self.ready))
 
-    def add(
+    def add[T](
         self, coroutine: Coroutine[Any, Any, T], daemon: bool = False, priority: Priority = Priority.CALL
     ) -> Task[T]:
         """Like spawn, but the caller runs the first step."""
@@ -166,7 +163,7 @@ class Scheduler:
         self.tasks[task] = None
         return task
 
-    def spawn(
+    def spawn[T](
         self, coroutine: Coroutine[Any, Any, T], daemon: bool = False, priority: Priority = Priority.CALL
     ) -> Task[T]:
         task = self.add(coroutine, daemon, priority)
@@ -174,7 +171,7 @@ class Scheduler:
         return task
 
     @types.coroutine
-    def wait(self, until: float, *flags: Flag) -> Generator[_Wait, None, None]:
+    def wait(self, until: float, *flags: Flag) -> Generator[_Wait]:
         """Suspend the current task until a time, or until one of the flags is set."""
         yield until, flags
 

@@ -1,7 +1,5 @@
 """The session of the strict tier: numbered acquires, their renewal by tag, and their cleanup."""
 
-from __future__ import annotations
-
 import json
 import math
 import random
@@ -9,7 +7,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from .._errors import DeniedError, MortiseError, UnavailableError
 from .call import Call
@@ -20,8 +17,6 @@ from .renewal import Item, Missing, Requests
 from .scheduler import Priority, Scheduler
 from .transport import Attempt, Json, Transport
 from .window import Work
-
-T = TypeVar("T")
 
 SESSION_REPLACEABLE = ("SESSION_ENDED", "SESSION_COPIED")  # a new session is certain to help
 SESSION_OVER = (*SESSION_REPLACEABLE, "SESSION_INVALID", "SESSION_FOREIGN")
@@ -34,7 +29,7 @@ _MAX_BATCH_BYTES = 1_000_000
 _ITEM_OVERHEAD = 40  # bytes for the token or sum, the keys and the punctuation
 
 
-def _batches(items: Iterable[T], text: Callable[[T], str]) -> Iterator[list[T]]:
+def _batches[T](items: Iterable[T], text: Callable[[T], str]) -> Iterator[list[T]]:
     """Split items into non-empty lists that each fit one request. text returns the name or tag of an item."""
     batch: list[T] = []
     size = 0

@@ -1,7 +1,5 @@
 """Lookups, attempts and the classification of their results (H11, H13)."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 import logging

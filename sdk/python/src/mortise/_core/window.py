@@ -1,7 +1,5 @@
 """The slots and the queue of a window. It follows the section Flow control of the client protocol."""
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable
