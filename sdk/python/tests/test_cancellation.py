@@ -144,7 +144,22 @@ async def checks_grant(grant: mortise.AsyncGrant) -> None:
 
 
 async def fails_in_task_group(grant: mortise.AsyncGrant) -> None:
-    await in_task_group(lambda: converts_cancellation(grant))
+    try:
+        await in_task_group(lambda: converts_cancellation(grant))
+    finally:
+        with pytest.raises(asyncio.CancelledError):  # a TaskGroup that fails repeats the cancellation of its task
+            await asyncio.sleep(0)
+
+
+@with_client
+async def test_loss_that_a_task_group_repeats_ends_with_the_block(
+    a: mortise.AsyncClient, b: mortise.Client, name: str
+) -> None:
+    with pytest.raises(ExceptionGroup):
+        async with a.lock(name, max_hold=0.2) as grant:
+            await in_task_group(lambda: converts_cancellation(grant))
+    await asyncio.sleep(SLOW)
+    assert not b.describe(name).holders
 
 
 @pytest.mark.parametrize("step", [converts_cancellation, checks_grant, fails_in_task_group])

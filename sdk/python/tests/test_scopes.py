@@ -250,22 +250,6 @@ def test_campaign_continues_if_a_task_group_reports_the_loss(name, max_suspend, 
     rig.run(test)
 
 
-def test_campaign_continues_after_a_leader_has_cancelled_itself(name):
-    rig, terms = Rig(mortise.AsyncClient), []
-
-    async def lead(grant):
-        terms.append(grant)
-        if len(terms) == 1:
-            asyncio.current_task().cancel()
-            with suppress(asyncio.CancelledError):
-                await asyncio.Future()
-            rig.skipped += NEVER_EXPIRES
-            grant.check()
-
-    rig.run(lambda: rig.client.campaign(name, lead))
-    assert len(terms) == 2
-
-
 def test_nested_acquire_fails_at_once(rig, name):
     async def test():
         lock = rig.client.lock

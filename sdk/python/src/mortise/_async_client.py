@@ -208,7 +208,7 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
             self._driver.post(self._hold.close)
 
     def _uncancel_leftovers(self) -> None:
-        """Withdraw the cancellations that a leader has left counted, such as those of its own watchdog.
+        """Withdraw the cancellations that a leader has left counted, as the timeouts of some libraries do.
 
         wait_resumed would take them for a request to end the campaign.
         """
