@@ -44,7 +44,8 @@ test("programs", async (t) => {
           crypto.randomBytes = (size) => Buffer.alloc(size, 1);
           crypto.randomFillSync = (a) => (new Uint8Array(a.buffer, a.byteOffset, a.byteLength).fill(1), a);
           const fs = require("node:fs"), { openSync } = fs;
-          if (${device === "missing"}) fs.openSync = (path, ...rest) => openSync(path.replace("urandom", "-"), ...rest);
+          const withoutDevice = (path, ...rest) => openSync(path === "/dev/urandom" ? "/dev/-" : path, ...rest);
+          if (${device === "missing"}) fs.openSync = withoutDevice;
           else process.hrtime.bigint = () => 1n;
           import("mortise-lock").then(async ({ Client }) => {
             const client = Client.fromEnv();
