@@ -62,16 +62,12 @@ func (t *Term) Resign() { t.resign(ErrResigned) }
 // cases it has released the lock. If an outage or a quota was keeping it from the queue, it wraps the cause as
 // [Client.Lock] does. It also returns the permanent failures of Lock, except for the revocation of the session.
 func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
-	opts := append(slices.Clip(cand.Options), WithValue(cand.Value), acquireOption(func(s *acquireSettings) {
-		if s.tier != Strict {
-			s.errs = append(s.errs, fmt.Errorf("%w: an election requires the strict tier", ErrInvalid))
-		}
-	}))
+	opts := append(slices.Clip(cand.Options), WithValue(cand.Value), requireStrict("an election"))
 	if cand.Lead == nil || cand.StepDownGrace < 0 {
 		return fmt.Errorf("%w: Candidate.Lead must not be nil, and StepDownGrace not negative", ErrInvalid)
 	}
 	for {
-		again, err := c.runTerm(ctx, &cand, opts)
+		again, err := c.runTerm(ctx, c.Lock, &cand, opts)
 		if cause := context.Cause(ctx); cause != nil {
 			if errors.Is(err, cause) && (errors.Is(err, ErrUnavailable) || errors.Is(err, ErrQuota)) {
 				return err
@@ -85,14 +81,29 @@ func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
 	}
 }
 
-// runTerm waits for one term and leads it. It reports whether the campaign continues.
-func (c *Client) runTerm(ctx context.Context, cand *Candidate, opts []AcquireOption) (again bool, err error) {
+// requireStrict must follow the application's options, which it checks.
+func requireStrict(feature string) AcquireOption {
+	return acquireOption(func(s *acquireSettings) {
+		if s.tier != Strict {
+			s.errs = append(s.errs, fmt.Errorf("%w: %s requires the strict tier", ErrInvalid, feature))
+		}
+	})
+}
+
+// revoked reports whether an acquire has failed with its session, so that the next acquire starts a new session.
+func revoked(err error) bool {
+	return Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded
+}
+
+// runTerm acquires the lock for one term and leads it. It reports whether the campaign continues.
+func (c *Client) runTerm(
+	ctx context.Context, lock lockFunc, cand *Candidate, opts []AcquireOption,
+) (again bool, err error) {
 	ctx, resign := context.WithCancelCause(ctx)
 	defer resign(nil)
-	g, err := c.Lock(ctx, cand.Name, withLaterUse(opts)...)
+	g, err := lock(ctx, cand.Name, withLaterUse(opts)...)
 	if err != nil {
-		// After a revocation, the next acquire starts a new session.
-		return Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded, err
+		return revoked(err), err
 	}
 	defer g.discard() // run leaves a grant that is suspended before the term starts
 	t, again := &Term{g, resign}, true

@@ -11,20 +11,29 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-// LockAll acquires exclusive locks on all names, or on none. It takes them one at a time in byte order, as by
-// [Client.Lock], so concurrent calls cannot deadlock each other. Repeated names are locked once, and opts apply to each
-// acquire. names must not be empty.
+// Limits of the number of distinct names in one call.
+const (
+	MaxLockAllNames = 100_000
+	MaxLockAnyNames = 1000 // a Describe lists no more holders
+)
+
+// maxTries is the largest number of names that LockAll tries at once.
+const maxTries = 4096
+
+// LockAll acquires exclusive locks on all names, or on none. Free names cost a few round trips together. It waits for
+// one name at a time, in byte order and while it holds no later name, so concurrent calls neither deadlock nor starve.
+// Repeated names are locked once, and opts apply to each acquire. There must be 1 to [MaxLockAllNames] names.
 //
 // LockAll is not atomic: other clients see the first locks held while it waits for the rest. If an acquire fails, or
 // one of the first locks is lost meanwhile, LockAll releases the others and returns that error. Once ctx has ended,
 // it does not wait for those releases. The released locks leave no minimum hold and no lock-delay.
 func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
-	return lockAll(ctx, c.Lock, c.ns, names, opts)
+	return lockAll(ctx, c, c.ns, names, opts)
 }
 
 // LockAll is like [Client.LockAll], but the grants belong to s.
 func (s *Session) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
-	return lockAll(ctx, s.Lock, s.ns, names, opts)
+	return lockAll(ctx, s, s.ns, names, opts)
 }
 
 // Grants is the result of [Client.LockAll]. Its methods are safe for concurrent use.
@@ -38,16 +47,32 @@ type Grants struct {
 	cancel context.CancelCauseFunc
 }
 
-func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts []AcquireOption) (*Grants, error) {
-	if len(names) == 0 {
-		return nil, fmt.Errorf("%w: names must not be empty", ErrInvalid)
+// locker is a Client or a Session.
+type locker interface {
+	Lock(context.Context, string, ...AcquireOption) (*Grant, error)
+	TryLock(context.Context, string, ...AcquireOption) (*Grant, error)
+}
+
+// nameSet returns the distinct names in byte order.
+func nameSet(ns string, names []string, limit int) ([]string, error) {
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	if len(names) == 0 || len(names) > limit {
+		return nil, fmt.Errorf("%w: names must have 1 to %d distinct names (got %d)", ErrInvalid, limit, len(names))
 	}
 	for _, name := range names {
 		if _, err := fullName(ns, name); err != nil {
 			return nil, err
 		}
 	}
-	gs := &Grants{names: slices.Compact(slices.Sorted(slices.Values(names)))}
+	return names, nil
+}
+
+func lockAll(ctx context.Context, l locker, ns string, names []string, opts []AcquireOption) (*Grants, error) {
+	names, err := nameSet(ns, names, MaxLockAllNames)
+	if err != nil {
+		return nil, err
+	}
+	gs := &Grants{names: names}
 	gs.ctx.inner, gs.cancel = context.WithCancelCause(context.Background())
 	gs.ctx.checkDeadline = gs.checkDeadlines
 	complete := false
@@ -60,14 +85,22 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 	defer stopWaiting()
 	defer context.AfterFunc(gs.ctx.inner, stopWaiting)()
 	opts = withLaterUse(opts)
-	for _, name := range gs.names {
-		g, err := lock(wait, name, opts...)
+	for batch := maxTries; len(gs.grants) < len(names); {
+		if rest := names[len(gs.grants):]; len(rest) > 1 {
+			tried := rest[:min(batch, len(rest))]
+			kept := tryPrefix(wait, l, tried, opts)
+			gs.add(kept...)
+			// Under contention, the wasted tries stay proportional to the progress.
+			batch = min(8*(len(kept)+1), maxTries)
+			if len(kept) == len(tried) {
+				continue
+			}
+		}
+		g, err := l.Lock(wait, names[len(gs.grants)], opts...)
 		if err != nil {
 			return nil, cmp.Or(gs.Err(), err)
 		}
-		valid := g.context()
-		gs.grants, gs.contexts = append(gs.grants, g), append(gs.contexts, valid)
-		context.AfterFunc(valid.inner, func() { gs.cancel(context.Cause(valid.inner)) })
+		gs.add(g)
 	}
 	if err := gs.Err(); err != nil {
 		return nil, err
@@ -81,6 +114,50 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 		context.AfterFunc(g.endState().ctx.inner, func() { g.s.groups.Delete(g) })
 	}
 	return gs, nil
+}
+
+// tryPrefix tries all names at once, and returns the grants before the first failure. It discards the later grants. The
+// caller then waits for the name that has failed, and so learns of an error that is permanent.
+func tryPrefix(ctx context.Context, l locker, names []string, opts []AcquireOption) []*Grant {
+	opts = append(slices.Clip(opts), WithOnQueued(nil)) // a callback must not panic on another goroutine
+	tries, cancel := context.WithCancel(ctx)
+	defer cancel()
+	grants, done := make([]*Grant, len(names)), make([]chan struct{}, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		done[i] = make(chan struct{})
+		wg.Go(func() {
+			grants[i], _ = l.TryLock(tries, name, opts...)
+			close(done[i])
+		})
+	}
+	failed := 0
+	for ; failed < len(names); failed++ {
+		<-done[failed]
+		if grants[failed] == nil {
+			break
+		}
+	}
+	cancel() // a slow shard must not prolong the grants that will be discarded
+	wg.Wait()
+	for _, g := range grants[failed:] {
+		if g != nil && g.fast != nil {
+			wg.Go(func() { _ = g.Release(ctx) }) // the lock otherwise expires
+		} else if g != nil {
+			g.discard()
+		}
+	}
+	wg.Wait()
+	return grants[:failed]
+}
+
+// add appends the grants of the next names.
+func (gs *Grants) add(grants ...*Grant) {
+	for _, g := range grants {
+		valid := g.context()
+		gs.grants, gs.contexts = append(gs.grants, g), append(gs.contexts, valid)
+		context.AfterFunc(valid.inner, func() { gs.cancel(context.Cause(valid.inner)) })
+	}
 }
 
 // undo releases the grants of a failed LockAll. It waits for that only until ctx ends, which is the caller's limit.
@@ -116,6 +193,9 @@ func (gs *Grants) Get(name string) *Grant {
 	}
 	return nil
 }
+
+// All returns the grants in the byte order of their names, which is the order in which to check their fences.
+func (gs *Grants) All() []*Grant { return slices.Clone(gs.grants) }
 
 // Context is like [Grant.Context], and is cancelled as soon as any of the grants stops being valid. The other locks
 // then stay held until [Grants.Release]. It stays cancelled after a suspension; only the grants from Get resume.

@@ -42,6 +42,29 @@ func (c *Client) TryReserve(ctx context.Context, name string, d time.Duration, o
 	return reserve(ctx, c.TryLock, name, d, opts)
 }
 
+// ReserveAny reserves one of the names, which it selects as [Client.LockAny] does. Its other arguments and its result
+// are as for [Client.Reserve]. The handle contains the name.
+func (c *Client) ReserveAny(
+	ctx context.Context, names []string, d time.Duration, opts ...AcquireOption,
+) (string, error) {
+	return reserve(ctx, anyOf(c.LockAny, names), "", d, opts)
+}
+
+// TryReserveAny is like [Client.ReserveAny], but does not queue. Errors are as for [Client.TryLockAny].
+func (c *Client) TryReserveAny(
+	ctx context.Context, names []string, d time.Duration, opts ...AcquireOption,
+) (string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
+	defer cancel()
+	return reserve(ctx, anyOf(c.TryLockAny, names), "", d, opts)
+}
+
+func anyOf(lock func(context.Context, []string, ...AcquireOption) (*Grant, error), names []string) lockFunc {
+	return func(ctx context.Context, _ string, opts ...AcquireOption) (*Grant, error) {
+		return lock(ctx, names, opts...)
+	}
+}
+
 // Claim acquires a reserved lock ahead of its waiters. While another claim holds the lock, it retries with the backoff
 // of Config.Retry until ctx ends. The reservation continues after the release or loss of the grant, unless
 // [Grant.EndReservation] has ended it. If it has expired by the release, the client warns; see Config.Logger.

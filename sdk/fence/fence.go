@@ -184,6 +184,16 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) err
 	if err := checkGrant(g); err != nil {
 		return err
 	}
+	return t.run(ctx, db, g, []Grant{g}, fn)
+}
+
+// validity is that of a grant, or of all grants of a set.
+type validity interface {
+	Err() error
+	Context() context.Context
+}
+
+func (t Table) run(ctx context.Context, db *sql.DB, g validity, grants []Grant, fn func(*sql.Tx) error) error {
 	if db == nil || fn == nil {
 		return errors.New("fence: db and fn must not be nil")
 	}
@@ -202,7 +212,7 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) err
 		return errors.Join(fmt.Errorf("fence: begin: %w", err), g.Err())
 	}
 	defer tx.Rollback() // a no-op after Commit
-	if err = t.checkWithTimeouts(ctx, session, tx, g); err == nil {
+	if err = t.checkWithTimeouts(ctx, session, tx, grants); err == nil {
 		err = t.runInside(ctx, tx, fn)
 	}
 	stop() // interrupting the commit would leave its outcome unknown
@@ -283,14 +293,16 @@ func checkGrant(g Grant) error {
 
 // checkWithTimeouts is like [Table.Join], and sets timeouts that make the database abort tx if the client
 // stops responding.
-func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g Grant) error {
-	if err := s.limit(ctx, tx, clientTimeouts, time.Until(g.Deadline())); err != nil {
+func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, grants []Grant) error {
+	if err := s.limit(ctx, tx, clientTimeouts, leaseLeft(grants)); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	if err := t.lockAndCheck(ctx, tx, g, false); err != nil {
-		return err
+	for _, g := range grants {
+		if err := t.lockAndCheck(ctx, tx, g, false); err != nil {
+			return err
+		}
 	}
-	if err := s.limit(ctx, tx, statementTimeouts, time.Until(g.Deadline())); err != nil {
+	if err := s.limit(ctx, tx, statementTimeouts, leaseLeft(grants)); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
 	return nil

@@ -137,6 +137,11 @@ func (c *goCall) run(ctx context.Context) (err error) {
 		return c.lock(ctx)
 	case opLockAll:
 		return c.lockAll(ctx)
+	case opLockAny:
+		return c.lockAny(ctx)
+	case opShare:
+		return on.client.Share(ctx, mortise.Group{Name: c.Name, Partitions: c.Partitions, Work: c.work,
+			Options: c.options()})
 	case opReserve:
 		reserve := on.client.Reserve
 		if c.Try {
@@ -287,6 +292,26 @@ func (c *goCall) lockAll(ctx context.Context) error {
 	for _, name := range c.Names {
 		c.result.Tokens = append(c.result.Tokens, uint64(grants.Get(name).Token()))
 	}
+	return nil
+}
+
+func (c *goCall) lockAny(ctx context.Context) error {
+	lock := c.on.client.LockAny
+	if c.Try {
+		lock = c.on.client.TryLockAny
+	}
+	g, err := lock(ctx, c.Names, c.options()...)
+	if err == nil {
+		c.grant, c.held, c.result.Token, c.result.Name = g, g, uint64(g.Token()), g.Name()
+	}
+	return err
+}
+
+func (c *goCall) work(ctx context.Context, partition int, g *mortise.Grant) error {
+	c.emit(reply{Work: &work{partition, uint64(g.Token()), true}})
+	<-ctx.Done()
+	pause(c.Duration)
+	c.emit(reply{Work: &work{partition, uint64(g.Token()), false}})
 	return nil
 }
 

@@ -82,6 +82,26 @@ var contract = []scenario{
 	{"lock-all stops waiting at a loss", lockAllLossWhileWaiting},
 	{"lock-all is invalid after any loss", lockAllLossWhileHolding},
 
+	// Sets of names. The steps are in contract_sets_linux_test.go.
+	{"lock-all takes 1,000 free names in ten round trips", strictOnly(lockAllRoundTrips)},
+	{"lock-all holds no later name while it waits, and leaves no minimum hold there", strictOnly(lockAllKeepsPrefix)},
+	{"lock-alls of overlapping sets all finish", lockAllsOverlap},
+	{"an empty or oversized set names the limit", strictOnly(setLimits)},
+	{"lock-any grants each free name once, and then waits", strictOnly(lockAnyFillsPool)},
+	{"lock-any serves callers in arrival order, together with another language", strictOnly(lockAnyKeepsOrder)},
+	{"lock-any takes a name that a plain lock releases", strictOnly(lockAnyBesidePlainLocks)},
+	{"lock-any leaves nothing on the other names", strictOnly(lockAnyLeavesNothing)},
+	{"lock-any passes a killed caller", strictOnly(lockAnyPassesKilledCaller)},
+	{"concurrent tries of lock-any take all free names", strictOnly(lockAnyTries)},
+	{"lock-any and share refuse the fast tier", setsRefuseFastTier},
+	{"a share moves only the partitions of a joining or leaving worker", strictOnly(shareMovesLittle)},
+	{"a partition moves only after its function has returned", strictOnly(shareAwaitsFunction)},
+	{"a share takes over from a killed worker", strictOnly(shareSurvivesKill)},
+	{"a share recovers from forced releases", strictOnly(shareSurvivesForce)},
+	{"a worker with another number of partitions is refused", strictOnly(shareRefusesOtherCount)},
+	{"a spare worker takes over", strictOnly(shareHasSpares)},
+	{"close stops a share, and keeps its locks until the functions have returned", strictOnly(closeStopsShare)},
+
 	// Reservations and minimum holds. The steps are in contract_reservations_linux_test.go.
 	{"a reservation outlives its creator, and another language claims it", strictOnly(reservationOutlivesCreator)},
 	{"twenty concurrent claims never overlap", strictOnly(concurrentClaims)},

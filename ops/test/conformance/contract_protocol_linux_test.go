@@ -18,6 +18,7 @@ const (
 	opConnect   op = "connect"   // returns once a gateway has accepted the client
 	opLock      op = "lock"      // acquires a bare grant
 	opLockAll   op = "lock_all"  // acquires Names, and reports their Tokens
+	opLockAny   op = "lock_any"  // acquires a bare grant of one of Names, and reports its Name
 	opScope     op = "scope"     // acquires a lock, and runs a body under it
 	opCampaign  op = "campaign"  // runs a body in each term, until one returns with a valid grant
 	opGenerator op = "generator" // reads a generator that yields an item every 100 ms from within a scope
@@ -29,6 +30,10 @@ const (
 	opDescribe  op = "describe"  // reads a fast lock
 	opClose     op = "close"
 	opExit      op = "exit" // cancels the Cancellable call, and ends the program as soon as that has returned
+
+	// opShare shares the Partitions of the group Name, until opCancel. Its function reports a Work when it begins, waits
+	// until it is told to stop, pauses for Duration, and reports a Work again before it returns.
+	opShare op = "share"
 
 	// Calls on a grant. The first two also apply to the result of opLockAll.
 	opCheck       op = "check"
@@ -43,7 +48,7 @@ const (
 	opSetMinHold  op = "set_min_hold" // sets it to Duration, and reports whether it was Running
 
 	opNext   op = "next"   // returns at the next state of an opWatch, and reports its Reservation
-	opCancel op = "cancel" // cancels a Cancellable call
+	opCancel op = "cancel" // cancels a Cancellable call or an opShare
 
 	// A body reports that it was Entered, and then runs the requests that name it as In. It does so even after it was
 	// told to stop, like work that is slow to end, and returns without an error at opLeave. That has no reply.
@@ -75,6 +80,7 @@ type request struct {
 	// The arguments of an acquire.
 	Name       string   `json:"name"`
 	Names      []string `json:"names,omitempty"`
+	Partitions int      `json:"partitions,omitempty"`
 	Try        bool     `json:"try,omitempty"`
 	Timeout    millis   `json:"timeout_ms,omitempty"`
 	FastTTL    millis   `json:"fast_ttl_ms,omitempty"` // selects the fast tier
@@ -84,7 +90,7 @@ type request struct {
 	MinHold    millis   `json:"min_hold_ms,omitempty"`
 	MaxHold    millis   `json:"max_hold_ms,omitempty"`
 	MaxSuspend millis   `json:"max_suspend_ms,omitempty"`
-	// Only one Cancellable opLock may wait in a process, because Python can interrupt only its main thread.
+	// Only one Cancellable acquire may wait in a process, because Python can interrupt only its main thread.
 	Cancellable bool `json:"cancellable,omitempty"`
 	// Bulk marks one of very many calls, for which a driver must not start a thread each.
 	Bulk bool `json:"bulk,omitempty"`
@@ -92,13 +98,15 @@ type request struct {
 	Close bool `json:"close,omitempty"` // opExit closes the client
 }
 
-// A reply reports that a call has returned with an Outcome, or that its body was Entered.
+// A reply reports that a call has returned with an Outcome, that its body was Entered, or a Work.
 type reply struct {
 	ID      uint64  `json:"id"`
 	Entered bool    `json:"entered"`
+	Work    *work   `json:"work"`
 	Outcome outcome `json:"outcome"`
 	Message string  `json:"message"` // of the error
 
+	Name    string   `json:"name"`
 	Token   uint64   `json:"token"`
 	Tokens  []uint64 `json:"tokens"` // parallel to Names
 	Handle  string   `json:"handle"`
@@ -113,6 +121,13 @@ type reply struct {
 	// The result of opState.
 	accessors
 	TimeLeft bool `json:"time_left"`
+}
+
+// work is the beginning or the end of the function of opShare for one partition.
+type work struct {
+	Partition int    `json:"partition"`
+	Token     uint64 `json:"token"`
+	Running   bool   `json:"running"`
 }
 
 // reservation is a running reservation, as the application sees it.

@@ -125,6 +125,10 @@ func (d *contractDriver) readReplies(out io.Reader) {
 		}
 		found, _ := d.calls.Load(r.ID)
 		c := found.(*call)
+		if r.Work != nil {
+			c.worked.record(*r.Work)
+			continue
+		}
 		if r.Entered {
 			c.entries <- r.Token
 			continue
@@ -249,6 +253,7 @@ type call struct {
 	t       *trial
 	sent    time.Time
 	entries chan uint64 // the token of each run of the body
+	worked  workLog     // of opShare
 	done    chan struct{}
 	result  reply         // valid once done is closed
 	took    time.Duration // likewise

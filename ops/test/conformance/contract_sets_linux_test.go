@@ -1,0 +1,355 @@
+//go:build system
+
+package conformance
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// set returns n names below the trial's name, in byte order.
+func (t *trial) set(n int) (names []string) {
+	for i := range n {
+		names = append(names, fmt.Sprintf("%s/%06d", t.name, i))
+	}
+	return names
+}
+
+// inUse returns the names below the trial's name that are held, awaited, delayed or reserved.
+func (t *trial) inUse() (names []string) {
+	for info, err := range t.rival.List(t.test.Context(), t.name+"/") {
+		t.require(err == nil, "list: %v", err)
+		names = append(names, info.Name)
+	}
+	return names
+}
+
+func (t *trial) awaitInUse(want ...string) {
+	t.require(becomesTrue(func() bool { return slices.Equal(t.inUse(), want) }), "%q are in use, want %q", t.inUse(), want)
+}
+
+// lockAllRoundTrips makes each round trip so slow that the time of the work does not count.
+func lockAllRoundTrips(t *trial) {
+	const roundTrip = 2 * time.Second
+	t.useOwnProcess()
+	c := t.open(request{})
+	c.start(request{Op: opLockAll, Names: t.set(20)}).succeeds().do(opRelease).succeeds()
+	pause(settleTime) // the window forgets these calls
+	c.setLink(condition{delay: roundTrip})
+	all := c.start(request{Op: opLockAll, Names: t.set(1000)}).succeeds()
+	t.require(all.took < 11*roundTrip, "took %.1f round trips", all.took.Seconds()/roundTrip.Seconds())
+	c.setLink(condition{})
+	all.do(opRelease).succeeds()
+	t.awaitInUse()
+}
+
+func lockAllKeepsPrefix(t *trial) {
+	names := t.set(30)
+	release := t.rivalLocks(names[10])
+	all := t.open(request{}).start(request{Op: opLockAll, Names: names, MinHold: hour})
+	t.awaitLock(names[10], 1, 1)
+	t.awaitInUse(names[:11]...)
+	release()
+	all.succeeds()
+	t.awaitInUse(names...)
+}
+
+func lockAllsOverlap(t *trial) {
+	names := t.set(12)
+	waiting := map[*call]bool{}
+	for i := range 6 {
+		set := slices.Concat(names[2*i:], names[:1+i])
+		waiting[t.open(request{}).start(request{Op: opLockAll, Names: set})] = true
+	}
+	finished := becomesTrue(func() bool {
+		for all := range waiting {
+			if isClosed(all.done, time.Millisecond) {
+				all.succeeds().do(opRelease).succeeds()
+				delete(waiting, all)
+			}
+		}
+		return len(waiting) == 0
+	})
+	t.require(finished, "%d calls still wait", len(waiting))
+}
+
+func setLimits(t *trial) {
+	c := t.open(request{})
+	c.start(request{Op: opLockAll}).returns(errInvalid).saying(`100,?000`)
+	c.start(request{Op: opLockAll, Names: t.set(mortise.MaxLockAllNames + 1)}).returns(errInvalid).saying(`100,?000`)
+	for _, try := range []bool{false, true} {
+		c.start(request{Op: opLockAny, Try: try}).returns(errInvalid).saying(`1,?000`)
+		c.start(request{Op: opLockAny, Try: try, Names: t.set(1001)}).returns(errInvalid).saying(`1,?000`)
+		c.start(request{Op: opLockAny, Try: try, Names: []string{t.name, "\n"}}).returns(errInvalid)
+	}
+	c.start(request{Op: opShare}).returns(errInvalid).saying(`10,?000`)
+	c.start(request{Op: opShare, Partitions: mortise.MaxPartitions + 1}).returns(errInvalid).saying(`10,?000`)
+	t.awaitInUse()
+}
+
+func setsRefuseFastTier(t *trial) {
+	c := t.open(request{})
+	c.start(request{Op: opLockAny, Names: t.set(2), FastTTL: 10 * second}).returns(errInvalid).saying("strict")
+	c.start(request{Op: opShare, Partitions: 2, FastTTL: 10 * second}).returns(errInvalid).saying("strict")
+}
+
+// fill takes all names with concurrent calls.
+func (c *sdkClient) fill(r request) (holders []*call) {
+	r.Op = opLockAny
+	var got []string
+	for range r.Names {
+		holders = append(holders, c.start(r))
+	}
+	for _, h := range holders {
+		got = append(got, h.succeeds().result.Name)
+		c.t.requireHeld(h.result.Name, h.result.Token)
+	}
+	slices.Sort(got)
+	c.t.require(slices.Equal(got, r.Names), "got the names %q", got)
+	return holders
+}
+
+func lockAnyFillsPool(t *trial) {
+	c, names := t.open(request{}), t.set(8)
+	holders := c.fill(request{Names: names})
+	c.start(request{Op: opLockAny, Names: names, Timeout: second}).returns(errHeld).within(second)
+	next := c.start(request{Op: opLockAny, Names: names})
+	next.keepsWaiting(settleTime)
+	holders[3].do(opRelease).succeeds()
+	t.require(next.succeeds().result.Name == holders[3].result.Name, "got %s", next.result.Name)
+	holders[3] = next
+	for _, h := range holders {
+		h.do(opRelease).succeeds()
+	}
+	t.awaitInUse()
+}
+
+// lockAnyKeepsOrder alternates between the SDK and Go. One name is out of service, so one caller has a useless permit.
+func lockAnyKeepsOrder(t *trial) {
+	names := []string{t.name + "/\U0001F512", t.name + "/\uFF21"} // their order differs in UTF-16
+	t.rivalLocks(names[0])
+	other := *t
+	other.driver = t.startDriver(t.test, golang)
+	clients := []*sdkClient{t.open(request{}), other.open(request{})}
+	var jobs []*call
+	for i := range 5 {
+		jobs = append(jobs, clients[i%2].start(request{Op: opLockAny, Names: names}))
+		pause(second)
+	}
+	pools := slices.DeleteFunc(t.inUse(), func(name string) bool { return len(name) != len(names[1]+"#pool-")+16 })
+	t.require(len(pools) == 1, "the languages use the pools %q", pools)
+	for _, job := range jobs {
+		job.succeeds().do(opRelease).succeeds()
+	}
+	t.awaitInUse(names[0])
+}
+
+func lockAnyBesidePlainLocks(t *trial) {
+	names := t.set(10)
+	var releases []func()
+	for _, name := range names {
+		releases = append(releases, t.rivalLocks(name))
+	}
+	c := t.open(request{})
+	c.start(request{Op: opLockAny, Names: names, Try: true}).returns(errHeld)
+	job := c.start(request{Op: opLockAny, Names: names})
+	t.awaitLock(names[7], 1, 1)
+	releases[7]()
+	t.require(job.succeeds().result.Name == names[7], "got %s", job.result.Name)
+	for _, name := range names {
+		t.awaitLock(name, 1, 0)
+	}
+}
+
+// lockAnyLeavesNothing frees all names while the caller waits for them, so that it gets surplus grants.
+func lockAnyLeavesNothing(t *trial) {
+	t.useOwnProcess()
+	c, names := t.open(request{}), t.set(10)
+	held, err := t.rival.LockAll(t.test.Context(), names)
+	t.require(err == nil, "the rival: %v", err)
+	r := request{Op: opLockAny, Names: names, MinHold: hour, LockDelay: 60 * second, Cancellable: true}
+	cancelled := c.start(r)
+	t.awaitLock(names[9], 1, 1)
+	cancelled.do(opCancel).succeeds()
+	cancelled.returns(errCancelled)
+	t.awaitInUse(names...)
+
+	r.Cancellable = false
+	job := c.start(r)
+	for _, name := range names {
+		t.awaitLock(name, 1, 1)
+	}
+	c.setLink(condition{frozen: true})
+	t.require(held.Release(t.test.Context()) == nil, "the rival did not release its locks")
+	c.setLink(condition{})
+	job.succeeds().do(opRelease).succeeds()
+	t.awaitInUse(job.result.Name)
+}
+
+func lockAnyPassesKilledCaller(t *trial) {
+	names, victim := t.set(2), *t
+	victim.useOwnProcess()
+	c := victim.open(request{TTL: expiringTTL})
+	c.fill(request{Names: names})
+	c.start(request{Op: opLockAny, Names: names}).keepsWaiting(second)
+	victim.driver.Kill()
+	t.open(request{}).fill(request{Names: names})[0].within(expiringTTL)
+}
+
+func lockAnyTries(t *trial) {
+	c, names := t.open(request{}), t.set(8)
+	holders := c.fill(request{Names: names, Try: true})
+	for range 10 {
+		c.start(request{Op: opLockAny, Names: names, Try: true}).returns(errHeld).atOnce()
+		holders[0].do(opRelease).succeeds()
+		holders[0] = c.start(request{Op: opLockAny, Names: names, Try: true}).succeeds()
+	}
+}
+
+// workLog is what the function of an opShare has reported. It is safe for concurrent use.
+type workLog struct {
+	mu      sync.Mutex
+	running map[int]uint64 // the token by partition
+}
+
+func (l *workLog) record(w work) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.running == nil {
+		l.running = map[int]uint64{}
+	}
+	l.running[w.Partition] = w.Token
+	if !w.Running {
+		delete(l.running, w.Partition)
+	}
+}
+
+func (l *workLog) now() map[int]uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return maps.Clone(l.running)
+}
+
+func (t *trial) worker(r request) *call {
+	r.Op = opShare
+	return t.open(request{TTL: r.TTL}).start(r)
+}
+
+// awaitShares waits until the workers run every partition once, in shares that differ by at most one. It returns the
+// token of each partition.
+func (t *trial) awaitShares(workers ...*call) (tokens map[int]uint64) {
+	partitions := workers[0].Partitions
+	var counts []int
+	settled := becomesTrue(func() bool {
+		tokens, counts = map[int]uint64{}, nil
+		total := 0
+		for _, w := range workers {
+			running := w.worked.now()
+			maps.Copy(tokens, running)
+			counts, total = append(counts, len(running)), total+len(running)
+		}
+		return total == partitions && len(tokens) == partitions && slices.Max(counts)-slices.Min(counts) <= 1
+	})
+	t.require(settled, "got the shares %v of %d partitions", counts, partitions)
+	return tokens
+}
+
+// requireMoved requires that n partitions have a new token.
+func (t *trial) requireMoved(before, after map[int]uint64, n int) {
+	moved := maps.Clone(after)
+	maps.DeleteFunc(moved, func(p int, token uint64) bool { return token == before[p] })
+	t.require(len(moved) == n, "%d partitions have moved, want %d", len(moved), n)
+}
+
+func (c *call) stop() {
+	c.do(opCancel).succeeds()
+	c.returns(succeeded, errCancelled)
+}
+
+func shareMovesLittle(t *trial) {
+	other := *t
+	other.driver = t.startDriver(t.test, golang)
+	r := request{Partitions: 14}
+	first := t.worker(r)
+	t.awaitShares(first)
+	second := other.worker(r)
+	two := t.awaitShares(first, second)
+	third := t.worker(r)
+	three := t.awaitShares(first, second, third)
+	t.requireMoved(two, three, 4)
+	pause(settleTime)
+	t.requireMoved(three, t.awaitShares(first, second, third), 0)
+	first.stop()
+	t.requireMoved(three, t.awaitShares(second, third), 5)
+	second.stop()
+	third.stop()
+	t.awaitInUse()
+}
+
+func shareAwaitsFunction(t *trial) {
+	slow := t.worker(request{Partitions: 2, Duration: slack})
+	t.awaitShares(slow)
+	next := t.worker(request{Partitions: 2})
+	t.awaitLock(t.name+"/members", 2, 0)
+	pause(settleTime)
+	t.require(len(next.worked.now()) == 0 || len(slow.worked.now()) == 1, "both workers run a partition")
+	t.awaitShares(slow, next)
+}
+
+func shareSurvivesKill(t *trial) {
+	victim := *t
+	victim.useOwnProcess()
+	killed, survivor := victim.worker(request{Partitions: 6, TTL: expiringTTL}), t.worker(request{Partitions: 6})
+	before := t.awaitShares(killed, survivor)
+	victim.driver.Kill()
+	t.requireMoved(before, t.awaitShares(survivor), 3)
+}
+
+func shareSurvivesForce(t *trial) {
+	w := t.worker(request{Partitions: 3, TTL: expiringTTL})
+	for _, name := range []string{strconv.Itoa(1), "members"} {
+		before := t.awaitShares(w)
+		t.forceRelease(t.name + "/" + name)
+		t.require(becomesTrue(func() bool { return w.worked.now()[1] > before[1] }), "no new term after %s", name)
+	}
+	t.awaitShares(w)
+}
+
+func shareRefusesOtherCount(t *trial) {
+	first := t.worker(request{Partitions: 4})
+	before := t.awaitShares(first)
+	t.worker(request{Partitions: 6}).returns(errInvalid).saying(`6 partitions`)
+	t.requireMoved(before, t.awaitShares(first), 0)
+	_, err := t.locks.SetLimit(t.test.Context(), &lockv1.SetLimitRequest{Name: t.name + "/members", Limit: 5, Reason: "test"})
+	t.require(err == nil, "set the limit: %v", err)
+	t.worker(request{Partitions: 6}).returns(errInvalid).saying(`6 partitions`)
+}
+
+func shareHasSpares(t *trial) {
+	first := t.worker(request{Partitions: 1})
+	t.awaitShares(first)
+	spare := t.worker(request{Partitions: 1})
+	t.awaitLock(t.name+"/members", 1, 1)
+	first.stop()
+	t.awaitShares(spare)
+}
+
+func closeStopsShare(t *trial) {
+	c := t.open(request{})
+	w := c.start(request{Op: opShare, Partitions: 2, Duration: settleTime})
+	tokens := t.awaitShares(w)
+	closing := c.do(opClose)
+	pause(settleTime / 4)
+	current, _ := t.locks.CheckToken(t.test.Context(), &lockv1.CheckTokenRequest{Name: t.name + "/0", Token: tokens[0]})
+	t.require(current.GetCurrent() || len(w.worked.now()) < 2, "the lock has ended before its function")
+	closing.succeeds()
+	w.returns(succeeded, errClosed, errCancelled)
+	t.awaitInUse()
+}

@@ -1,0 +1,202 @@
+package mortise
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// LockAny acquires an exclusive [Strict] lock on one of the names, and returns its grant. [Grant.Name] tells which.
+// Callers with equal sets of names are served in arrival order, in any SDK. There must be 1 to [MaxLockAnyNames]
+// distinct names. Other arguments and errors are as for [Client.Lock], but a full quota of holds fails the call.
+//
+// The callers coordinate through three further locks, whose names begin with the first name in byte order. A grant that
+// LockAny does not return leaves no minimum hold and no lock-delay.
+func (c *Client) LockAny(ctx context.Context, names []string, opts ...AcquireOption) (*Grant, error) {
+	return c.lockAny(ctx, names, true, opts)
+}
+
+// TryLockAny is like [Client.LockAny], but returns a [*HeldError] if no name is free, or if earlier callers are about
+// to take the free names. It takes at most [TryLimit].
+func (c *Client) TryLockAny(ctx context.Context, names []string, opts ...AcquireOption) (*Grant, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
+	defer cancel()
+	return c.lockAny(ctx, names, false, opts)
+}
+
+// namePool is the state of one LockAny. docs/internals/sets.md defines the algorithm, which all SDKs share.
+type namePool struct {
+	c        *Client
+	names    []string
+	name     string // of the semaphore, and the prefix of the other two locks
+	opts     []AcquireOption
+	onQueued func(Queued) // the caller's, or nil
+}
+
+const (
+	rosterSuffix, turnSuffix = "-busy", "-turn"
+	// guesses is how often a caller follows the roster, before it assumes that unlisted names are in use.
+	guesses = 4
+	// probeLimit is how long a shard that does not answer can keep a caller from the names of other shards.
+	probeLimit = time.Second
+)
+
+func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []AcquireOption) (g *Grant, err error) {
+	names, err = nameSet(c.ns, names, MaxLockAnyNames)
+	opts = append(slices.Clip(opts), requireStrict("LockAny"))
+	set, badOption := settingsOf(opts)
+	if err := cmp.Or(err, badOption, errors.Join(set.errs...)); err != nil {
+		return nil, err
+	}
+	p := &namePool{c, names, poolName(namespacePrefix(c.ns), names), withLaterUse(opts), set.onQueued}
+	// A name that an enclosing Do holds is only busy, because another name can become free.
+	inner := context.WithValue(ctx, scopeKey{}, nil)
+	kind := acquireKind{mode: Counted, wait: wait, permits: Permits{Take: 1, Of: len(names)}}
+	permit, err := c.acquire(inner, p.name, kind, []AcquireOption{WithOnQueued(p.onQueued)})
+	if err != nil {
+		return nil, p.explain(err)
+	}
+	defer func() {
+		if g == nil { // deferred, because onQueued may panic
+			permit.discard()
+		}
+	}()
+	find := p.tryFree
+	if wait {
+		find = p.await
+	}
+	won, err := find(inner)
+	if err != nil {
+		return nil, p.explain(err)
+	}
+	if err := use(ctx, won); err != nil {
+		return nil, err
+	}
+	won.inScope.Store(scopeOf(ctx) != nil)
+	p.occupy(won, permit)
+	return won, nil
+}
+
+// poolName returns the name of the semaphore for sorted names. It begins with the first name, so that the access rules
+// and quotas of that name cover it.
+func poolName(prefix string, names []string) string {
+	hash := sha256.Sum256([]byte(prefix + strings.Join(names, "\n"+prefix)))
+	suffix := fmt.Sprintf("#pool-%x", hash[:8])
+	room := max(MaxNameBytes-len(prefix+suffix+rosterSuffix), 0)
+	return strings.ToValidUTF8(names[0][:min(room, len(names[0]))], "") + suffix
+}
+
+func (p *namePool) explain(err error) error {
+	if errors.Is(err, ErrHeld) {
+		return fmt.Errorf("mortise: none of the %d names is free: %w", len(p.names), err)
+	}
+	return err
+}
+
+// await finds a name for a caller that has a permit. Unless other programs use the names, a guess succeeds.
+func (p *namePool) await(ctx context.Context) (*Grant, error) {
+	for range guesses {
+		g, err := p.guess(ctx)
+		if limit, _ := ExceededLimit(err); g != nil || strings.HasSuffix(limit, "holds") {
+			return g, err // the waits for permits can keep that quota full for ever
+		}
+	}
+	turn, err := p.c.Lock(ctx, p.name+turnSuffix, WithOnQueued(p.onQueued))
+	if err != nil {
+		return nil, err
+	}
+	defer turn.discard()
+	probe, cancel := context.WithTimeout(ctx, 2*probeLimit)
+	defer cancel()
+	if g, _ := p.tryFree(probe); g != nil {
+		return g, nil
+	}
+	return p.awaitAll(ctx)
+}
+
+// guess tries a random name that the roster does not list. It returns neither a grant nor an error if there is none.
+func (p *namePool) guess(ctx context.Context) (*Grant, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	defer cancel()
+	roster, _ := p.c.Describe(ctx, p.name+rosterSuffix) // a caller need not have the verb read
+	listed := map[string]bool{}
+	for _, h := range roster.Holders {
+		listed[h.Value] = true
+	}
+	unlisted := shuffled(len(p.names), func(i int) bool { return !listed[strconv.Itoa(i)] })
+	if len(unlisted) == 0 {
+		return nil, nil
+	}
+	return p.c.TryLock(ctx, p.names[unlisted[0]], p.opts...)
+}
+
+// tryFree tries the names that are not known to be in use. It tries one name at a time, because a surplus grant could
+// make the try of another caller fail.
+func (p *namePool) tryFree(ctx context.Context) (*Grant, error) {
+	probe, cancel := context.WithTimeout(ctx, probeLimit)
+	defer cancel()
+	states := make([]LockInfo, len(p.names)) // without a name if unknown
+	var wg sync.WaitGroup
+	for i, name := range p.names {
+		wg.Go(func() { states[i], _ = p.c.Describe(probe, name) })
+	}
+	wg.Wait()
+	free := func(i int) bool {
+		return len(states[i].Holders)+states[i].Waiters == 0 && states[i].DelayRemaining == 0
+	}
+	order := append(shuffled(len(states), func(i int) bool { return states[i].Name != "" && free(i) }),
+		shuffled(len(states), func(i int) bool { return states[i].Name == "" })...)
+	for _, i := range order {
+		if g, err := p.c.TryLock(ctx, p.names[i], p.opts...); !errors.Is(err, ErrHeld) {
+			return g, err
+		}
+	}
+	return p.c.TryLock(ctx, p.names[0], p.opts...) // its error describes a holder
+}
+
+// awaitAll waits for all names, and returns the first result.
+func (p *namePool) awaitAll(ctx context.Context) (*Grant, error) {
+	if p.onQueued != nil {
+		p.onQueued(Queued{Name: namespacePrefix(p.c.ns) + p.names[0]})
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	opts := append(slices.Clip(p.opts), WithOnQueued(nil))
+	var first sync.Once
+	var won *Grant
+	var failure error
+	var wg sync.WaitGroup
+	for _, name := range p.names {
+		wg.Go(func() {
+			g, err := p.c.Lock(ctx, name, opts...)
+			first.Do(func() { won, failure = g, err })
+			cancel()
+			if g != nil && g != won {
+				g.discard()
+			}
+		})
+	}
+	wg.Wait()
+	return won, failure
+}
+
+// occupy keeps the permit, and lists the grant's name in the roster, until the grant ends.
+func (p *namePool) occupy(g, permit *Grant) {
+	end := g.endState()
+	end.permit = permit
+	context.AfterFunc(end.ctx.inner, permit.discard)
+	index, _ := slices.BinarySearch(p.names, strings.TrimPrefix(g.name, namespacePrefix(p.c.ns)))
+	go func() {
+		// Without the entry, another caller only needs a further guess.
+		if entry, err := p.c.TryRLock(end.ctx.inner, p.name+rosterSuffix, WithValue(strconv.Itoa(index))); err == nil {
+			context.AfterFunc(end.ctx.inner, entry.discard)
+		}
+	}()
+}
