@@ -1,9 +1,7 @@
-# The go.mod files of proto and sdk are omitted on purpose. They name the oldest supported versions, and an update would
-# force every application to upgrade.
 version: 2
 updates:
   - package-ecosystem: gomod
-    directories: [/, /ops/bench, /ops/tools, "/ops/tools/*"]
+    directories: [/, /proto, /sdk, /sdk/k8slock, /sdk/redislock, /ops/bench, /ops/tools, "/ops/tools/*"]
     schedule: {interval: weekly}
     groups:
       gomod: {update-types: [minor, patch]}

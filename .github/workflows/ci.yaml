@@ -31,9 +31,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container:
-      image: golang:1.26-trixie
+      image: golang:1.27-trixie
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/runtimes
       - run: .ci/run

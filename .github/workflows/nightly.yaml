@@ -21,13 +21,14 @@ jobs:
     # make installs Debian's packages, and the tests create network namespaces, mounts and cgroups.
     # Without the cgroups of the host, the tests that limit the CPU would fail.
     container:
-      image: golang:1.26-trixie
+      image: golang:1.27-trixie
       options: --privileged --init --cgroupns=host
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the suites upgrade and programs build the last release
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/runtimes
       - run: .github/scripts/install-micromamba.sh
       - run: make ${{ matrix.target }} DURATION=5h # only the search has a duration
       - uses: actions/upload-artifact@v4
@@ -39,32 +40,9 @@ jobs:
             .cache/failures
             **/testdata/fuzz
 
-  # The other jobs have Debian's runtimes. TestGuidesOnOldestGo downloads its toolchain, and runs in `make qualify`.
-  oldest-runtimes:
-    runs-on: ubuntu-latest
-    timeout-minutes: 60
-    container:
-      image: golang:1.26-trixie
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v4
-      - run: git config --global --add safe.directory "$PWD"
-      - run: make deps
-      - uses: actions/setup-node@v4
-        with:
-          node-version: "20.16.0"
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
-      - uses: actions/setup-java@v4
-        with:
-          distribution: temurin
-          java-version: "17"
-      - run: make test-system RUN='^(TestGuides|TestSDKs|TestJavaGuide|TestSpringFencedWrite)$'
-
   # This job is separate so that the tests and their dependencies have no token that can write.
   report:
-    needs: [make, oldest-runtimes]
+    needs: [make]
     if: ${{ !cancelled() && github.ref == 'refs/heads/main' }}
     runs-on: ubuntu-latest
     timeout-minutes: 10

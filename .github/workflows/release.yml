@@ -53,7 +53,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:
-      image: golang:1.26-trixie
+      image: golang:1.27-trixie
       options: --privileged --init --cgroupns=host # the tests create network namespaces, mounts and cgroups
     steps:
       - uses: actions/checkout@v4
@@ -61,6 +61,7 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the suites upgrade and programs build the last release
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/runtimes
       - run: .github/scripts/install-micromamba.sh
       - run: make qualify
 
@@ -71,13 +72,14 @@ jobs:
     outputs:
       digest: ${{ steps.digest.outputs.digest }}
     container:
-      image: golang:1.26-trixie
+      image: golang:1.27-trixie
       options: --privileged --init # Buildah creates mounts
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/runtimes
       - run: make check-deps
       - run: apt-get update -q && apt-get install -q -y --no-install-recommends buildah netavark docker-registry nginx
       - run: .github/scripts/install-micromamba.sh
@@ -232,7 +234,7 @@ jobs:
           DIGEST: ${{ needs.build.outputs.digest }}
       - uses: actions/setup-node@v4
         with:
-          node-version: 24 # older versions come with an npm that lacks trusted publishing
+          node-version: 26
       - run: ops/deploy/release/publish.sh npm
         env:
           NPM_CONFIG_PROVENANCE: "true"

@@ -16,13 +16,14 @@ concurrency:
 
 jobs:
   build:
-    runs-on: ubuntu-latest # has Node.js, Python, a JDK, Maven and Chromium
+    runs-on: ubuntu-latest # has Chromium
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
+      - uses: ./.github/actions/runtimes
       - run: make site
       - uses: actions/upload-pages-artifact@v4
         with:

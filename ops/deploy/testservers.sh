@@ -22,13 +22,13 @@ templates=$repository/ops/deploy/testserver version=$(<"$repository/VERSION") wo
 trap 'rm -rf "$work"' EXIT
 export PIP_DISABLE_PIP_VERSION_CHECK=1
 
-# wheel_tags OS/ARCH prints the platform tags of a wheel. Go 1.26 needs macOS 12 or newer.
+# wheel_tags OS/ARCH prints the platform tags of a wheel. Go 1.27 needs macOS 13 or newer.
 wheel_tags() {
   case $1 in
   linux/amd64) echo manylinux_2_17_x86_64.musllinux_1_1_x86_64 ;;
   linux/arm64) echo manylinux_2_17_aarch64.musllinux_1_1_aarch64 ;;
-  darwin/amd64) echo macosx_12_0_x86_64 ;;
-  darwin/arm64) echo macosx_12_0_arm64 ;;
+  darwin/amd64) echo macosx_13_0_x86_64 ;;
+  darwin/arm64) echo macosx_13_0_arm64 ;;
   *)
     echo "testservers: $1 is not a supported platform" >&2
     return 1

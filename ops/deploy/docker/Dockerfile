@@ -1,6 +1,6 @@
 # Build from the root of the repository:
 #   docker build -f ops/deploy/docker/Dockerfile --build-arg VERSION=v$(cat VERSION) -t mortise .
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY . .
 ARG TARGETARCH
