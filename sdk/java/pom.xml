@@ -33,24 +33,22 @@
   </modules>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <!-- The oldest supported release lines. Applications provide their own versions. -->
-    <shedlock.version>6.10.0</shedlock.version>
-    <spring-boot.version>3.5.16</spring-boot.version>
-    <spring-integration.version>6.5.10</spring-integration.version>
-    <latest.shedlock.version>7.10.1</latest.shedlock.version>
-    <latest.spring-boot.version>4.2.1</latest.spring-boot.version>
-    <spring.version>6.2.19</spring.version>
-    <hibernate.version>6.6.53.Final</hibernate.version>
-    <mybatis.version>3.5.19</mybatis.version>
-    <mybatis-spring.version>3.0.5</mybatis-spring.version>
+    <!-- Applications provide their own versions of these frameworks. -->
+    <shedlock.version>7.12.0</shedlock.version>
+    <spring-boot.version>4.2.1</spring-boot.version>
+    <spring-integration.version>7.2.1</spring-integration.version>
+    <spring.version>7.1.1</spring.version>
+    <hibernate.version>7.4.18.Final</hibernate.version>
+    <mybatis.version>3.6.0</mybatis.version>
+    <mybatis-spring.version>4.1.0</mybatis-spring.version>
     <!-- The last version in which ShedLock published its tests of a provider. -->
     <shedlock-tests.version>6.6.1</shedlock-tests.version>
-    <junit.version>5.14.4</junit.version>
-    <jackson-core.version>2.21.9</jackson-core.version>
-    <httpcore5.version>5.4.4</httpcore5.version>
-    <java-websocket.version>1.6.0</java-websocket.version>
+    <junit.version>6.1.3</junit.version>
+    <jackson-core.version>3.3.1</jackson-core.version>
+    <httpcore5.version>5.5.1</httpcore5.version>
+    <java-websocket.version>1.6.1</java-websocket.version>
   </properties>
 
   <dependencies>
@@ -62,7 +60,7 @@
     </dependency>
     <!-- In `mvn test`, the adapters use the client's classes before they are shaded. -->
     <dependency>
-      <groupId>com.fasterxml.jackson.core</groupId>
+      <groupId>tools.jackson.core</groupId>
       <artifactId>jackson-core</artifactId>
       <version>${jackson-core.version}</version>
       <scope>test</scope>
@@ -104,11 +102,11 @@
       <plugins>
         <plugin>
           <artifactId>maven-resources-plugin</artifactId>
-          <version>3.3.1</version>
+          <version>3.5.0</version>
         </plugin>
         <plugin>
           <artifactId>maven-compiler-plugin</artifactId>
-          <version>3.14.1</version>
+          <version>3.16.0</version>
           <configuration>
             <parameters>true</parameters>
             <compilerArgs>
@@ -118,7 +116,7 @@
         </plugin>
         <plugin>
           <artifactId>maven-surefire-plugin</artifactId>
-          <version>3.5.4</version>
+          <version>3.7.0</version>
           <configuration>
             <useModulePath>false</useModulePath>
             <argLine>
@@ -129,23 +127,23 @@
         </plugin>
         <plugin>
           <artifactId>maven-jar-plugin</artifactId>
-          <version>3.4.2</version>
+          <version>3.5.1</version>
         </plugin>
         <plugin>
           <artifactId>maven-install-plugin</artifactId>
-          <version>3.1.4</version>
+          <version>3.2.0</version>
         </plugin>
         <plugin>
           <artifactId>maven-deploy-plugin</artifactId>
-          <version>3.1.4</version>
+          <version>3.2.0</version>
         </plugin>
         <plugin>
           <artifactId>maven-dependency-plugin</artifactId>
-          <version>3.8.1</version>
+          <version>3.11.0</version>
         </plugin>
         <plugin>
           <artifactId>maven-javadoc-plugin</artifactId>
-          <version>3.11.3</version>
+          <version>3.12.0</version>
           <configuration>
             <doclint>all,-missing</doclint>
             <detectOfflineLinks>false</detectOfflineLinks>
@@ -154,6 +152,29 @@
         </plugin>
       </plugins>
     </pluginManagement>
+    <plugins>
+      <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution>
+            <goals>
+              <goal>enforce</goal>
+            </goals>
+          </execution>
+        </executions>
+        <configuration>
+          <rules>
+            <requireMavenVersion>
+              <version>3.10</version>
+            </requireMavenVersion>
+            <requireJavaVersion>
+              <version>${maven.compiler.release}</version>
+            </requireJavaVersion>
+          </rules>
+        </configuration>
+      </plugin>
+    </plugins>
   </build>
 
   <profiles>
@@ -169,12 +190,6 @@
       </modules>
     </profile>
     <profile>
-      <id>latest</id>
-      <modules>
-        <module>spring-boot/latest</module>
-      </modules>
-    </profile>
-    <profile>
       <id>release</id>
       <properties>
         <!-- Users install with this profile, and the tests need servers. -->
@@ -184,7 +199,7 @@
         <plugins>
           <plugin>
             <artifactId>maven-source-plugin</artifactId>
-            <version>3.3.1</version>
+            <version>3.5.0</version>
             <executions>
               <execution>
                 <goals>

@@ -13,7 +13,7 @@
   <dependencies>
     <!-- The jar contains relocated copies of the optional dependencies, which applications do not inherit. -->
     <dependency>
-      <groupId>com.fasterxml.jackson.core</groupId>
+      <groupId>tools.jackson.core</groupId>
       <artifactId>jackson-core</artifactId>
       <version>${jackson-core.version}</version>
       <scope>compile</scope>
@@ -33,18 +33,18 @@
       <scope>compile</scope>
       <optional>true</optional>
     </dependency>
-    <!-- Java-WebSocket needs SLF4J. Even a relocated version 2 would obey the application's slf4j.provider. -->
+    <!-- Java-WebSocket needs SLF4J. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-api</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
       <scope>compile</scope>
       <optional>true</optional>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
       <scope>compile</scope>
       <optional>true</optional>
     </dependency>
@@ -52,7 +52,7 @@
     <dependency>
       <groupId>org.hibernate.orm</groupId>
       <artifactId>hibernate-core</artifactId>
-      <version>7.1.8.Final</version>
+      <version>${hibernate.version}</version>
       <scope>provided</scope>
       <exclusions>
         <exclusion>
@@ -124,31 +124,31 @@
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
-      <version>42.7.13</version>
+      <version>42.7.15</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>io.opentelemetry</groupId>
       <artifactId>opentelemetry-sdk-testing</artifactId>
-      <version>1.68.0</version>
+      <version>1.69.1</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.xerial</groupId>
       <artifactId>sqlite-jdbc</artifactId>
-      <version>3.50.3.0</version>
+      <version>3.55.0.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.mariadb.jdbc</groupId>
       <artifactId>mariadb-java-client</artifactId>
-      <version>3.5.9</version>
+      <version>4.0.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>com.mysql</groupId>
       <artifactId>mysql-connector-j</artifactId>
-      <version>9.7.0</version>
+      <version>26.10.0</version>
       <scope>test</scope>
       <exclusions>
         <exclusion>
@@ -160,13 +160,13 @@
     <dependency>
       <groupId>com.zaxxer</groupId>
       <artifactId>HikariCP</artifactId>
-      <version>6.3.3</version>
+      <version>7.1.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.jetbrains.kotlinx</groupId>
       <artifactId>kotlinx-coroutines-core-jvm</artifactId>
-      <version>1.10.2</version>
+      <version>1.11.0</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -186,6 +186,8 @@
         <artifactId>maven-dependency-plugin</artifactId>
         <configuration>
           <excludeScope>provided</excludeScope>
+          <!-- The libraries are unpacked into one directory, which must not become a module. -->
+          <excludes>module-info.class</excludes>
         </configuration>
       </plugin>
       <plugin>
@@ -210,7 +212,7 @@
           <minimizeJar>true</minimizeJar>
           <relocations>
             <relocation>
-              <pattern>com.fasterxml.jackson.core</pattern>
+              <pattern>tools.jackson.core</pattern>
               <shadedPattern>io.github.mortiselock.shaded.jackson</shadedPattern>
             </relocation>
             <relocation>
@@ -225,6 +227,12 @@
               <pattern>org.slf4j</pattern>
               <shadedPattern>io.github.mortiselock.shaded.slf4j</shadedPattern>
             </relocation>
+            <relocation>
+              <!-- The relocated SLF4J must not obey the application's system properties, such as slf4j.provider. -->
+              <pattern>^slf4j\.</pattern>
+              <shadedPattern>io.github.mortiselock.shaded.slf4j.</shadedPattern>
+              <rawString>true</rawString>
+            </relocation>
           </relocations>
           <filters>
             <filter>
@@ -232,6 +240,14 @@
               <excludes>
                 <exclude>META-INF/MANIFEST.MF</exclude>
                 <exclude>META-INF/versions/**</exclude>
+                <exclude>module-info.class</exclude>
+              </excludes>
+            </filter>
+            <filter>
+              <artifact>org.slf4j:slf4j-nop</artifact>
+              <excludes>
+                <!-- slf4j-api has the same file. -->
+                <exclude>META-INF/LICENSE.txt</exclude>
               </excludes>
             </filter>
             <filter>
@@ -243,6 +259,7 @@
                 <exclude>META-INF/MANIFEST.MF</exclude>
                 <exclude>META-INF/services/**</exclude>
                 <exclude>META-INF/versions/**</exclude>
+                <exclude>module-info.class</exclude>
               </excludes>
             </filter>
           </filters>
@@ -250,6 +267,7 @@
             <transformer implementation="org.apache.maven.plugins.shade.resource.AppendingTransformer">
               <resource>META-INF/NOTICE</resource>
             </transformer>
+            <transformer implementation="org.apache.maven.plugins.shade.resource.ServicesResourceTransformer"/>
           </transformers>
         </configuration>
       </plugin>
@@ -257,7 +275,7 @@
         <!-- Shading discards a module descriptor, so it is added afterwards. -->
         <groupId>org.moditect</groupId>
         <artifactId>moditect-maven-plugin</artifactId>
-        <version>1.2.2.Final</version>
+        <version>1.3.0.Final</version>
         <executions>
           <execution>
             <phase>package</phase>

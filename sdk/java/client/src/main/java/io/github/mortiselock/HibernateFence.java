@@ -4,7 +4,7 @@ import jakarta.persistence.EntityManager;
 import java.sql.Connection;
 import org.hibernate.Session;
 
-/** The fence check for an application that uses Hibernate 6.6 or 7 without Spring's transactions. */
+/** The fence check for an application that uses Hibernate 7 without Spring's transactions. */
 public final class HibernateFence {
     private HibernateFence() {}
 
@@ -19,7 +19,7 @@ public final class HibernateFence {
     public static void check(Fence fence, EntityManager manager, Grant grant) {
         if (!(Frameworks.HIBERNATE && manager.getDelegate() instanceof Session session
                 && session.isJoinedToTransaction())) {
-            throw new IllegalStateException("a fence needs an entity manager of Hibernate 6.6 or 7 in a transaction");
+            throw new IllegalStateException("a fence needs an entity manager of Hibernate 7 in a transaction");
         }
         session.doWork(connection -> fence.lockAndCheck(connection, grant, true));
         HibernateEntities.refresh(manager);

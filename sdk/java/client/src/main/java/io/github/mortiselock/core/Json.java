@@ -1,19 +1,20 @@
 package io.github.mortiselock.core;
 
-import com.fasterxml.jackson.core.JsonFactory;
-import com.fasterxml.jackson.core.JsonGenerator;
-import com.fasterxml.jackson.core.JsonParser;
-import com.fasterxml.jackson.core.JsonToken;
-import com.fasterxml.jackson.core.StreamReadConstraints;
-import com.fasterxml.jackson.core.util.JsonRecyclerPools;
-import java.io.IOException;
 import java.io.StringWriter;
-import java.io.UncheckedIOException;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.Stream;
+import tools.jackson.core.JacksonException;
+import tools.jackson.core.JsonGenerator;
+import tools.jackson.core.JsonParser;
+import tools.jackson.core.JsonToken;
+import tools.jackson.core.ObjectReadContext;
+import tools.jackson.core.ObjectWriteContext;
+import tools.jackson.core.StreamReadConstraints;
+import tools.jackson.core.json.JsonFactory;
+import tools.jackson.core.util.JsonRecyclerPools;
 
 /** A JSON object. A field that is absent or has another type reads as empty, zero or false. */
 public final class Json {
@@ -39,14 +40,14 @@ public final class Json {
     }
 
     private static Object parse(String text, JsonToken start) {
-        try (JsonParser parser = FACTORY.createParser(text)) {
+        try (JsonParser parser = FACTORY.createParser(ObjectReadContext.empty(), text)) {
             if (parser.nextToken() == start) {
                 Object value = read(parser);
                 if (parser.nextToken() == null) {
                     return value;
                 }
             }
-        } catch (IOException e) {
+        } catch (JacksonException e) {
             throw new IllegalArgumentException("invalid JSON", e);
         }
         throw new IllegalArgumentException("not one JSON value that starts with " + start.asString());
@@ -55,10 +56,8 @@ public final class Json {
     /** Encodes maps, lists, strings, numbers and booleans. */
     public static String encode(Object value) {
         StringWriter out = new StringWriter();
-        try (JsonGenerator generator = FACTORY.createGenerator(out)) {
+        try (JsonGenerator generator = FACTORY.createGenerator(ObjectWriteContext.empty(), out)) {
             write(generator, value);
-        } catch (IOException e) {
-            throw new UncheckedIOException(e);
         }
         return out.toString();
     }
@@ -97,7 +96,7 @@ public final class Json {
     }
 
     /** Reads the value that starts at the parser's current token. */
-    private static Object read(JsonParser parser) throws IOException {
+    private static Object read(JsonParser parser) {
         return switch (parser.currentToken()) {
             case START_OBJECT -> {
                 Map<String, Object> map = new HashMap<>();
@@ -113,29 +112,29 @@ public final class Json {
                 }
                 yield list;
             }
-            case VALUE_STRING -> parser.getText();
+            case VALUE_STRING -> parser.getString();
             case VALUE_NUMBER_INT, VALUE_NUMBER_FLOAT -> parser.getNumberValue();
             case VALUE_TRUE, VALUE_FALSE -> parser.getBooleanValue();
             default -> null;
         };
     }
 
-    private static void write(JsonGenerator out, Object value) throws IOException {
-        if (value instanceof Map<?, ?> map) {
-            out.writeStartObject();
-            for (Map.Entry<?, ?> entry : map.entrySet()) {
-                out.writeFieldName((String) entry.getKey());
-                write(out, entry.getValue());
+    private static void write(JsonGenerator out, Object value) {
+        switch (value) {
+            case Map<?, ?> map -> {
+                out.writeStartObject();
+                map.forEach((key, item) -> write(out.writeName((String) key), item));
+                out.writeEndObject();
             }
-            out.writeEndObject();
-        } else if (value instanceof List<?> list) {
-            out.writeStartArray();
-            for (Object item : list) {
-                write(out, item);
+            case List<?> list -> {
+                out.writeStartArray();
+                list.forEach(item -> write(out, item));
+                out.writeEndArray();
             }
-            out.writeEndArray();
-        } else {
-            out.writeObject(value);
+            case String text -> out.writeString(text);
+            case Boolean flag -> out.writeBoolean(flag);
+            case null -> out.writeNull();
+            default -> out.writeNumber(((Number) value).toString());
         }
     }
 }

@@ -23,7 +23,7 @@ import java.util.function.Supplier;
  * Runs a {@link Core} under one lock. It is thread-safe.
  *
  * <p>Nothing blocks under that lock: network calls, logging and application code run on a pool of threads, so that none
- * of them can delay the signal of a loss (H3). The lock is not a monitor, which would pin virtual threads.
+ * of them can delay the signal of a loss (H3).
  *
  * <p>A full heap normally fails a step before it starts, and timers repeat what was missed. If a step throws after it
  * has started, the next one resets the core.
@@ -186,18 +186,13 @@ public final class Engine {
     }
 
     private void perform(Effect effect) {
-        if (effect instanceof Effect.Send send) {
-            network.send(send);
-        } else if (effect instanceof Effect.Abort abort) {
-            network.abort(abort);
-        } else if (effect instanceof Effect.Disconnect disconnect) {
-            network.disconnect(disconnect.connection());
-        } else if (effect instanceof Effect.LookUp lookUp) {
-            network.lookUp(lookUp.endpoint());
-        } else if (effect instanceof Effect.Log log) {
-            log(log.level(), log.message(), null);
-        } else if (effect instanceof Effect.Notify notify) {
-            notifications.execute(() -> Faults.persist(notify.task()));
+        switch (effect) {
+            case Effect.Send send -> network.send(send);
+            case Effect.Abort abort -> network.abort(abort);
+            case Effect.Disconnect(long connection) -> network.disconnect(connection);
+            case Effect.LookUp lookUp -> network.lookUp(lookUp.endpoint());
+            case Effect.Log(Level level, String message) -> log(level, message, null);
+            case Effect.Notify(Runnable task) -> notifications.execute(() -> Faults.persist(task));
         }
     }
 

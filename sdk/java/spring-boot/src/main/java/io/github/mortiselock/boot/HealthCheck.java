@@ -4,36 +4,39 @@ import io.github.mortiselock.LockInfo;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.Tier;
-import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import org.springframework.boot.health.contributor.Health;
+import org.springframework.boot.health.contributor.HealthIndicator;
+import org.springframework.boot.health.contributor.Status;
 
-/** The result of a linearizable read of one lock, as the status and details of a health indicator. */
-record HealthCheck(String status, Map<String, String> details) {
+/** Reports the result of a linearizable read of one lock. */
+record HealthCheck(MortiseClient client, String name) implements HealthIndicator {
     private static final long TIMEOUT_SECONDS = 5;
 
-    static HealthCheck run(MortiseClient client, String name) {
+    @Override
+    public Health health() {
         CompletableFuture<LockInfo> read = client.describeAsync(name, Tier.STRICT);
         try {
             read.get(TIMEOUT_SECONDS, TimeUnit.SECONDS);
-            return new HealthCheck("UP", Map.of());
+            return Health.up().build();
         } catch (ExecutionException e) {
             // An identity can acquire locks without the right to read them.
             boolean forbidden = e.getCause() instanceof MortiseException m && m.reason().equals("ACCESS_DENIED");
-            return failed(forbidden ? "UNKNOWN" : "DOWN", e.getCause().getMessage());
+            return failed(forbidden ? Status.UNKNOWN : Status.DOWN, e.getCause().getMessage());
         } catch (TimeoutException e) {
-            return failed("DOWN", "no gateway described " + name + " within " + TIMEOUT_SECONDS + " seconds");
+            return failed(Status.DOWN, "no gateway described " + name + " within " + TIMEOUT_SECONDS + " seconds");
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
-            return failed("UNKNOWN", "interrupted");
+            return failed(Status.UNKNOWN, "interrupted");
         } finally {
             read.cancel(false);
         }
     }
 
-    private static HealthCheck failed(String status, String error) {
-        return new HealthCheck(status, Map.of("error", error));
+    private static Health failed(Status status, String error) {
+        return Health.status(status).withDetail("error", error).build();
     }
 }

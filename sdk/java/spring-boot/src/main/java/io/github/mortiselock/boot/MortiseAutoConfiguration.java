@@ -16,14 +16,13 @@ import net.javacrumbs.shedlock.core.LockProvider;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
-import org.springframework.boot.actuate.health.Health;
-import org.springframework.boot.actuate.health.HealthIndicator;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.task.TaskExecutor;
@@ -138,38 +137,14 @@ public class MortiseAutoConfiguration {
         }
     }
 
-    private static HealthCheck checkHealth(MortiseClient client, MortiseProperties properties) {
-        return HealthCheck.run(client, Objects.requireNonNullElse(properties.healthLock(), "health"));
-    }
-
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(HealthIndicator.class)
     @ConditionalOnExpression(HEALTH_ENABLED)
-    static class Boot3HealthConfiguration {
+    static class HealthConfiguration {
         @Bean
         @ConditionalOnMissingBean(name = "mortiseHealthIndicator")
         HealthIndicator mortiseHealthIndicator(MortiseClient client, MortiseProperties properties) {
-            return () -> {
-                HealthCheck check = checkHealth(client, properties);
-                return Health.status(check.status()).withDetails(check.details()).build();
-            };
-        }
-    }
-
-    @Configuration(proxyBeanMethods = false)
-    @ConditionalOnClass(org.springframework.boot.health.contributor.HealthIndicator.class)
-    @ConditionalOnExpression(HEALTH_ENABLED)
-    static class Boot4HealthConfiguration {
-        @Bean
-        @ConditionalOnMissingBean(name = "mortiseHealthIndicator")
-        org.springframework.boot.health.contributor.HealthIndicator mortiseHealthIndicator(
-                MortiseClient client, MortiseProperties properties) {
-            return () -> {
-                HealthCheck check = checkHealth(client, properties);
-                return org.springframework.boot.health.contributor.Health.status(check.status())
-                        .withDetails(check.details())
-                        .build();
-            };
+            return new HealthCheck(client, Objects.requireNonNullElse(properties.healthLock(), "health"));
         }
     }
 }

@@ -30,6 +30,7 @@ import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.NestedExceptionUtils;
@@ -169,10 +170,8 @@ class AutoConfigurationTest {
         application().environment(environment).run().close();
     }
 
-    /** The types of the indicator depend on the version of Spring Boot. */
-    private static String health(ConfigurableApplicationContext context) throws Exception {
-        Object indicator = context.getBean("mortiseHealthIndicator");
-        return indicator.getClass().getInterfaces()[0].getMethod("health").invoke(indicator).toString();
+    private static String health(ConfigurableApplicationContext context) {
+        return context.getBean("mortiseHealthIndicator", HealthIndicator.class).health().toString();
     }
 
     @Test

@@ -5,16 +5,12 @@ import java.time.Duration;
 import java.util.concurrent.locks.Lock;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.BeforeEach;
-import org.springframework.beans.BeanUtils;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.core.io.ClassPathResource;
 import org.springframework.integration.jdbc.lock.DefaultLockRepository;
 import org.springframework.integration.jdbc.lock.JdbcLockRegistry;
-import org.springframework.integration.jdbc.lock.LockRepository;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
-import org.springframework.util.ClassUtils;
 
 /** The control. */
 class JdbcRegistryTest extends RegistryContract {
@@ -39,12 +35,7 @@ class JdbcRegistryTest extends RegistryContract {
         repository.setTransactionManager(new DataSourceTransactionManager(source));
         repository.afterPropertiesSet();
         repository.afterSingletonsInstantiated();
-        var since7 = ClassUtils.getConstructorIfAvailable(JdbcLockRegistry.class, LockRepository.class, Duration.class);
-        if (since7 != null) {
-            return BeanUtils.instantiateClass(since7, repository, timeToLive);
-        }
-        new DirectFieldAccessor(repository).setPropertyValue("ttl", timeToLive);
-        return new JdbcLockRegistry(repository);
+        return new JdbcLockRegistry(repository, timeToLive);
     }
 
     @Override

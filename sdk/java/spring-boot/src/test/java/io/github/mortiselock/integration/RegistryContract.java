@@ -27,7 +27,6 @@ import org.springframework.integration.support.locks.ExpirableLockRegistry;
 import org.springframework.integration.support.locks.RenewableLockRegistry;
 
 /** The behaviour on which users of a registry rely. The JDBC registry must pass too, as a control. */
-@SuppressWarnings("rawtypes") // the interfaces are generic only in Spring Integration 7
 abstract class RegistryContract {
     private static final Executor THREAD = task -> new Thread(task).start();
 
@@ -38,9 +37,9 @@ abstract class RegistryContract {
     abstract String url();
 
     /** Returns the registry of another instance. */
-    abstract RenewableLockRegistry instance(String url, Duration timeToLive);
+    abstract RenewableLockRegistry<?> instance(String url, Duration timeToLive);
 
-    RenewableLockRegistry instance(String url) {
+    RenewableLockRegistry<?> instance(String url) {
         return instance(url, MortiseLockRegistry.DEFAULT_TIME_TO_LIVE);
     }
 
@@ -49,7 +48,7 @@ abstract class RegistryContract {
 
     @Test
     void isReentrantForItsOwnerOnly() throws Exception {
-        RenewableLockRegistry registry = instance(url());
+        RenewableLockRegistry<?> registry = instance(url());
         Lock lock = registry.obtain("key");
         Lock rival = instance(url()).obtain("key");
         lock.lock();
@@ -70,7 +69,7 @@ abstract class RegistryContract {
 
     @Test
     void acceptsAnyStringAndNothingElse() {
-        RenewableLockRegistry registry = instance(url());
+        RenewableLockRegistry<?> registry = instance(url());
         for (String key : new String[] {"", "line\n", "x".repeat(1000), "x".repeat(1001)}) {
             assertTrue(registry.obtain(key).tryLock());
             assertFalse(instance(url()).obtain(key).tryLock());
@@ -81,8 +80,8 @@ abstract class RegistryContract {
 
     @Test
     void ignoresTheCaseOfAUuidOnly() {
-        RenewableLockRegistry registry = instance(url());
-        RenewableLockRegistry rival = instance(url());
+        RenewableLockRegistry<?> registry = instance(url());
+        RenewableLockRegistry<?> rival = instance(url());
         String uuid = UUID.randomUUID().toString();
         assertTrue(registry.obtain(uuid).tryLock() && registry.obtain("key").tryLock());
         assertFalse(rival.obtain(uuid.toUpperCase(Locale.ROOT)).tryLock());
@@ -93,7 +92,7 @@ abstract class RegistryContract {
     void outageWithinALongTimeToLiveCostsNoLock() throws Exception {
         Duration timeToLive = Duration.ofMinutes(10);
         try (Link link = new Link(url())) {
-            RenewableLockRegistry registry = instance(link.url(), timeToLive);
+            RenewableLockRegistry<?> registry = instance(link.url(), timeToLive);
             Lock lock = registry.obtain("key");
             Lock rival = instance(url(), timeToLive).obtain("key");
             lock.lock();
@@ -108,7 +107,7 @@ abstract class RegistryContract {
 
     @Test
     void reportsALoss() throws Exception {
-        RenewableLockRegistry registry = instance(url());
+        RenewableLockRegistry<?> registry = instance(url());
         Lock lock = registry.obtain("key");
         lock.lock();
         expire(lock);

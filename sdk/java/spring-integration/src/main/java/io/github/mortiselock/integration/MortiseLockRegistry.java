@@ -18,12 +18,10 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.Lock;
 import java.util.regex.Pattern;
 import org.springframework.integration.support.locks.ExpirableLockRegistry;
 import org.springframework.integration.support.locks.RenewableLockRegistry;
-import org.springframework.integration.util.CheckedCallable;
-import org.springframework.integration.util.CheckedRunnable;
 import org.springframework.util.Assert;
 
 /**
@@ -35,7 +33,7 @@ import org.springframework.util.Assert;
  * <p>A time to live of up to a minute is a lock-delay, which needs no further requests. A longer one is a minimum hold.
  * A re-entry or renewal then restarts it with a request, and fails if it has already passed.
  */
-public final class MortiseLockRegistry implements ExpirableLockRegistry, RenewableLockRegistry {
+public final class MortiseLockRegistry implements ExpirableLockRegistry<Lock>, RenewableLockRegistry<Lock> {
     /** The default prefix of lock names. */
     public static final String DEFAULT_PREFIX = "spring/";
     /** The default time to live, which equals that of the JDBC registry. */
@@ -116,10 +114,11 @@ public final class MortiseLockRegistry implements ExpirableLockRegistry, Renewab
     }
 
     /**
-     * Is like {@link #renewLock(Object)}. Spring Integration 7 declares this method.
+     * Is like {@link #renewLock(Object)}.
      *
      * @param ttl at most the registry's time to live, which applies instead
      */
+    @Override
     public void renewLock(Object key, Duration ttl) {
         Assert.isTrue(ttl.compareTo(timeToLive) <= 0, () -> ttl + " exceeds the registry's time to live " + timeToLive);
         renewLock(key);
@@ -167,32 +166,5 @@ public final class MortiseLockRegistry implements ExpirableLockRegistry, Renewab
             }
         }
         inMinHold.join();
-    }
-
-    // The interfaces are generic only in Spring Integration 7. This class inherits from their raw types there, which
-    // would erase the type parameters of the following methods.
-
-    @Override
-    public <E extends Throwable> void executeLocked(Object key, CheckedRunnable<E> work)
-            throws E, InterruptedException {
-        ExpirableLockRegistry.super.executeLocked(key, work);
-    }
-
-    @Override
-    public <T, E extends Throwable> T executeLocked(Object key, CheckedCallable<T, E> work)
-            throws E, InterruptedException {
-        return ExpirableLockRegistry.super.executeLocked(key, work);
-    }
-
-    @Override
-    public <E extends Throwable> void executeLocked(Object key, Duration wait, CheckedRunnable<E> work)
-            throws E, InterruptedException, TimeoutException {
-        ExpirableLockRegistry.super.executeLocked(key, wait, work);
-    }
-
-    @Override
-    public <T, E extends Throwable> T executeLocked(Object key, Duration wait, CheckedCallable<T, E> work)
-            throws E, InterruptedException, TimeoutException {
-        return ExpirableLockRegistry.super.executeLocked(key, wait, work);
     }
 }
