@@ -167,7 +167,7 @@ func TestWindowFollowsOwnWaits(t *testing.T) {
 	modest.startAfter(2*admit.MaxWait, modest.byTag())
 	modest.start(&lockv1.AcquireRequest{})
 	if greedy.window != 1 || late.window != 1 || modest.window <= 1 {
-		t.Errorf("the windows are %d and %d after long waits, and %d without", greedy.window, late.window, modest.window)
+		t.Errorf("got windows of %d and %d after long waits, and %d without", greedy.window, late.window, modest.window)
 	}
 }
 
@@ -223,7 +223,8 @@ func TestExpiredFrameStartsOnlyUpkeep(t *testing.T) {
 		t.Errorf("sent %v", sent)
 	}
 	for _, request := range []proto.Message{
-		c.byTag(), &lockv1.ReleaseRequest{Name: "held", Token: c.tokens[held]}, &lockv1.CancelRequest{Name: "x", Seq: 9},
+		c.byTag(), &lockv1.ReleaseRequest{Name: "held", Token: c.tokens[held]},
+		&lockv1.CancelRequest{Name: "x", Seq: 9},
 	} {
 		if f := c.await(t, c.startAfter(2*callTimeout, request)).GetFailure(); f != nil {
 			t.Errorf("%v: got %v", request, f)

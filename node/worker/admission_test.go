@@ -125,7 +125,8 @@ func TestSlowRoundServesEveryAccount(t *testing.T) {
 	s.now += 600 * milli
 	s.run(10 * second)
 	for account, sent := range ids {
-		if slices.ContainsFunc(sent, func(id uint64) bool { return s.responses[id][0].GetAcquire().GetGranted() == nil }) {
+		denied := func(id uint64) bool { return s.responses[id][0].GetAcquire().GetGranted() == nil }
+		if slices.ContainsFunc(sent, denied) {
 			t.Fatalf("an acquire of account %d was not granted", account)
 		}
 	}
@@ -139,7 +140,8 @@ func TestBacklogIsBoundedInBytes(t *testing.T) {
 	c := s.client(1, 60_000)
 	n.w.cfg.Limits.StepRequests = 1
 	describe := func(account string) uint64 {
-		return c.sendAs(n, account, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "a"}}})
+		op := &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "a"}}
+		return c.sendAs(n, account, &nodev1.Request{Op: op})
 	}
 	var ids []uint64
 	for range 10 * room {

@@ -142,7 +142,9 @@ func TestFastBacklogDelaysOnlyItsOwnAcquires(t *testing.T) {
 
 // A gateway sends its parked fast operations to a new leader at once, together with the strict sessions' requests.
 func TestFastOperationsLeaveRoomForReadsAtNewLeader(t *testing.T) {
-	for verb, want := range map[fast.Verb]string{fast.Extend: reason.ShardOverloaded, fast.Acquire: reason.LimitReached} {
+	for verb, want := range map[fast.Verb]string{
+		fast.Extend: reason.ShardOverloaded, fast.Acquire: reason.LimitReached,
+	} {
 		s := newSim(t, 67, 3, 1)
 		n := s.waitLeader(1)
 		c, l := s.client(1, 60_000), n.w.byShard[1].leader

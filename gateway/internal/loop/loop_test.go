@@ -55,8 +55,8 @@ func TestFullLaneRejectsCallsAndReadsOn(t *testing.T) {
 		s := l.Open(t.Context(), "c", nil)
 		s.Post(prepare("c", &lockv1.DescribeRequest{Name: strings.Repeat("x", 4<<20)}))
 		calls := prepare("c",
-			&lockv1.AcquireRequest{Seq: 1, FirstAttempt: true}, &lockv1.AcquireRequest{Seq: 1}, &lockv1.ReleaseRequest{},
-			&lockv1.KeepAliveRequest{})
+			&lockv1.AcquireRequest{Seq: 1, FirstAttempt: true}, &lockv1.AcquireRequest{Seq: 1},
+			&lockv1.ReleaseRequest{}, &lockv1.KeepAliveRequest{})
 		abort := &core.Call{ID: 9, Abort: true}
 		s.Post(append(slices.Clone(calls), abort))
 		later := prepare("c", &lockv1.ExtendRequest{})[0]
@@ -70,7 +70,8 @@ func TestFullLaneRejectsCallsAndReadsOn(t *testing.T) {
 				t.Errorf("got %v, want an overload with a delay", r.Failure)
 			}
 		}
-		if want := []codes.Code{codes.ResourceExhausted, codes.Unavailable, codes.Unavailable}; !slices.Equal(got, want) {
+		want := []codes.Code{codes.ResourceExhausted, codes.Unavailable, codes.Unavailable}
+		if !slices.Equal(got, want) {
 			t.Errorf("got the rejections %v, want %v (G4)", got, want)
 		}
 		batch := l.take(nil)

@@ -130,7 +130,7 @@ func TestRandomHistories(t *testing.T) {
 			}
 			hasRoom := func(w *Waiter[string]) bool { return q.hasRoom(q.accounts[w.Item]) }
 			if q.InFlight() != len(inFlight) || q.Waiting() != len(waiters) || slices.ContainsFunc(waiters, hasRoom) {
-				t.Fatalf("seed %d: got %+v, want %d in flight and %d without room", seed, q, len(inFlight), len(waiters))
+				t.Fatalf("seed %d: got %+v, want %d in flight, %d without room", seed, q, len(inFlight), len(waiters))
 			}
 		}
 		for _, account := range inFlight {
