@@ -27,11 +27,11 @@ export interface AcquireRequest extends Fields, ReservationFields {
 
 /** The part of a response that has the lock's running reservation, if any. */
 export interface Reserved {
-  reservation?: { handle: string; client: string; remaining_ms: number };
+  reservation?: { handle: string; client: string; remaining_ms: number; value?: string };
 }
 
 export interface ErrorBody {
-  error: { code: string; message: string; reason: string; retry_after_ms: number; shard?: number };
+  error: { code: string; message: string; reason: string; retry_after_ms: number; limit_name?: string; shard?: number };
 }
 
 interface ListEntry extends Reserved {

@@ -1,34 +1,41 @@
+import { type Bounds, handOver, type Locker, releaseWithin } from "./acquiring.js";
 import type { AcquireRequest, Fields, Method, ReservationFields, Responses, Tier } from "./api.js";
 import type { CallOptions } from "./call.js";
 import { callerDisposes } from "./call-sites.js";
-import { check, minHold } from "./checks.js";
+import { check, minHold, whole } from "./checks.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, ReservationEndedError, UnavailableError } from "./errors.js";
 import { backoff, period } from "./failover.js";
 import { hasReason, isTransient } from "./failures.js";
 import { Grant } from "./grant.js";
-import { Grants } from "./grants.js";
+import type { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
 import { type Hook, Observation } from "./hook.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
 import { Leases } from "./leases.js";
+import { lockAll, maxLockAllNames } from "./lock-all.js";
+import { maxLockAnyNames, Pool } from "./lock-any.js";
 import {
   checkConnectOptions,
+  checkExclusiveOptions,
   checkLockOptions,
   checkReserveOptions,
+  checkUnreserveOptions,
   type LockOptions,
   withSuspension,
 } from "./lock-options.js";
 import { booleanFromEnv, checkClientOptions, type ClientOptions, logTo } from "./options.js";
 import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions, reserved } from "./reads.js";
 import { formatHandle, newKey, parseHandle } from "./reservations.js";
-import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
+import { checkWork, type PartitionWork, runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver, sessionReplaceable } from "./session.js";
 import { Sessions } from "./sessions.js";
+import { maxNameBytes, nameRule, nameSet } from "./sets.js";
+import { maxPartitions, membersSuffix, share } from "./share.js";
 import { Transport } from "./transport.js";
-import { startInTurn } from "./turns.js";
+import { startInTurn, turn } from "./turns.js";
 import { acquireIfAwaited } from "./using.js";
-import { keepAlive, onAbort, type Signals, sleep } from "./waiting.js";
+import { keepAlive, sleep } from "./waiting.js";
 
 const { AsyncResource } = process.getBuiltinModule("node:async_hooks");
 const { readFile } = process.getBuiltinModule("node:fs/promises");
@@ -42,32 +49,6 @@ const reserveRemedy =
   "and then `await using grant = await client.claim(handle)` where the work runs";
 
 type Options = LockOptions & ReservationFields;
-
-/** The bounds of one acquiring call. */
-interface Bounds {
-  until: number;
-  /** False for a try. */
-  waits: boolean;
-  signals: Signals;
-}
-
-/** Releases grants that the application has not seen. Releases that outlast the bounds continue in the background. */
-function releaseWithin(bounds: Bounds, grants: Grant[]): Promise<void> {
-  const released = new AbortController();
-  void Promise.allSettled(grants.map((grant) => grant.release())).then(() => released.abort());
-  return sleep(bounds.until - now(), released.signal, ...bounds.signals);
-}
-
-/**
- * Marks the point at which the application receives some grants. It throws if an unused grant has ended or the call
- * has been aborted. The caller must then release the grants, which voids their minimum holds (H9).
- */
-function handOver(bounds: Bounds, grants: Grant[]): void {
-  if (!grants[0].hold.unused) return;
-  for (const signal of bounds.signals) signal?.throwIfAborted();
-  for (const grant of grants) grant.check();
-  for (const grant of grants) grant.hold.unused = false;
-}
 
 function heldError(name: string, response: Responses["Acquire"] & { granted: false }): HeldError {
   return new HeldError(name, response.holder, response.value ?? "", reserved(response).reservation);
@@ -88,7 +69,16 @@ export class Client implements AsyncDisposable {
   readonly #sessions: Sessions;
   #closing?: Promise<void>;
   readonly #closed = new AbortController();
-  readonly #acquiring = new Set<Promise<unknown>>(); // the running calls of lock and lockAll
+  readonly #acquiring = new Set<Promise<unknown>>(); // the running acquiring calls
+  readonly #locker: Locker = {
+    closed: this.#closed.signal,
+    lock: async (name, options, bounds) => {
+      await turn(bounds.until);
+      const until = bounds.waits ? bounds.until : this.#context.transport.soon(bounds.until);
+      return this.#lock(name, withSuspension(options, this.#maxSuspendMs), { ...bounds, until });
+    },
+    describe: async (name, bounds) => lockInfo((await this.#read("Describe", { name }, undefined, bounds))[0]),
+  };
 
   constructor(options: ClientOptions) {
     checkClientOptions(options);
@@ -150,7 +140,7 @@ export class Client implements AsyncDisposable {
     return acquireIfAwaited(() => {
       checkLockOptions(name, options);
       options = withSuspension(options, this.#maxSuspendMs);
-      return () => this.#bounded(options, (bounds) => this.#lockAndHandOver(name, options, bounds));
+      return () => this.#bounded(options, (bounds) => this.#handOver(bounds, this.#lock(name, options, bounds)));
     });
   }
 
@@ -161,8 +151,8 @@ export class Client implements AsyncDisposable {
     return this.#bounded(options, (bounds) => this.#lock(name, options, bounds));
   }
 
-  async #lockAndHandOver(name: string, options: Options, bounds: Bounds): Promise<Grant> {
-    const grant = await this.#lock(name, options, bounds);
+  async #handOver(bounds: Bounds, acquire: Promise<Grant>): Promise<Grant> {
+    const grant = await acquire;
     try {
       handOver(bounds, [grant]);
       return grant;
@@ -173,30 +163,65 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Acquires exclusive locks on all names, or on none. It takes them one at a time in the order of their UTF-8 bytes,
-   * like every Mortise SDK, so concurrent calls cannot deadlock each other. Repeated names are locked once. `timeoutMs`
-   * limits the whole call, and the other options apply to each lock.
+   * Acquires exclusive locks on all names, or on none. Free names cost a few round trips together. It waits for one
+   * name at a time, in the order of their UTF-8 bytes like every Mortise SDK, so concurrent calls neither deadlock nor
+   * starve. There must be 1 to 100,000 distinct names. `timeoutMs` limits the whole call, and the other options apply
+   * to each lock.
    *
    * Other clients see the first locks held while it waits for the rest. If an acquire fails, or one of the first locks
    * is lost meanwhile, it frees the others, without a minimum hold or a lock-delay, and rejects with that error.
    */
   lockAll(names: readonly string[], options: LockOptions = {}): Promise<Grants> {
     return acquireIfAwaited(() => {
-      check("names", names, ["an array of at least one name", (v) => Array.isArray(v) && v.length > 0]);
-      for (const name of names) checkLockOptions(name, options);
+      const sorted = nameSet(names, maxLockAllNames);
+      checkLockOptions(sorted[0], options);
       if ((options.mode ?? "exclusive") !== "exclusive") throw new InvalidError("lockAll takes only exclusive locks");
       options = withSuspension(options, this.#maxSuspendMs);
-      const sorted = [...new Set(names)].sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)));
-      return () => this.#bounded(options, (bounds) => this.#lockInOrder(sorted, options, bounds));
+      return () => this.#bounded(options, (bounds) => lockAll(this.#locker, sorted, options, bounds));
     });
+  }
+
+  /**
+   * Acquires an exclusive lock of the strict tier on one of 1 to 1,000 distinct names. `grant.name` tells which.
+   * Callers with equal sets of names are served in arrival order, in any SDK. A try rejects with HeldError if no name
+   * is free, or if earlier callers are about to take the free names. Other errors are as for `lock`, but a full quota
+   * of holds rejects the call with QuotaError.
+   *
+   * The callers coordinate through three further locks, whose names begin with the first name in byte order. A grant
+   * that the call does not return leaves no minimum hold and no lock-delay.
+   */
+  lockAny(names: readonly string[], options: LockOptions = {}): Promise<Grant> {
+    return acquireIfAwaited(() => {
+      const acquire = this.#prepareAny(names, options);
+      return () => this.#bounded(options, (bounds) => this.#handOver(bounds, acquire(bounds)));
+    });
+  }
+
+  /** Is like `withLock`, but acquires the lock as `lockAny` does. */
+  async withLockAny<T>(names: readonly string[], work: Work<T>, options: LockOptions = {}): Promise<T> {
+    checkWork("work", work);
+    return runScoped(await this.#bounded(options, this.#prepareAny(names, options)), work, options.signal);
+  }
+
+  /** Checks the arguments of lockAny, and returns the acquire of an unused grant. */
+  #prepareAny(names: readonly string[], options: LockOptions): (bounds: Bounds) => Promise<Grant> {
+    const sorted = nameSet(names, maxLockAnyNames);
+    checkExclusiveOptions("lockAny", options);
+    options = withSuspension(options, this.#maxSuspendMs);
+    return (bounds) => new Pool(this.#locker, sorted, options, bounds).lock();
   }
 
   /**
    * Waits for a lock as `lock` does, reserves it for up to seven days, and returns the handle for `claim`. The
    * reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret. If the timeout
-   * passes or the signal aborts after the lock has been reserved, the call returns the handle at once.
+   * passes or the signal aborts after the lock has been reserved, the call returns the handle at once. Other clients
+   * see `value` in the Reservation.
    */
-  reserve(name: string, ms: number, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<string> {
+  reserve(
+    name: string,
+    ms: number,
+    options: Pick<LockOptions, "timeoutMs" | "signal" | "value"> = {},
+  ): Promise<string> {
     const misused = callerDisposes(Client.prototype.reserve);
     return acquireIfAwaited(() => {
       if (misused) throw new InvalidError(reserveRemedy);
@@ -208,9 +233,9 @@ export class Client implements AsyncDisposable {
   }
 
   #reserve(name: string, ms: number, options: LockOptions): Promise<string> {
-    const reserving = { minHoldMs: ms, reservation_key: newKey() };
+    const reserving = { minHoldMs: ms, value: options.value, reservation_key: newKey() };
     return this.#bounded(options, async (bounds) => {
-      const grant = await this.#lockAndHandOver(name, reserving, bounds);
+      const grant = await this.#handOver(bounds, this.#lock(name, reserving, bounds));
       await releaseWithin(bounds, [grant]); // the reservation outlasts this hold
       return formatHandle(name, grant.token, reserving.reservation_key);
     });
@@ -244,7 +269,7 @@ export class Client implements AsyncDisposable {
    */
   async unreserve(handle: string, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<boolean> {
     const [name, fields] = parseHandle(handle);
-    checkReserveOptions(options);
+    checkUnreserveOptions(options);
     return this.#bounded(options, async (bounds) => {
       const grant = await this.#lock(name, fields, bounds).catch((e) => {
         if (!(e instanceof ReservationEndedError)) throw e;
@@ -268,27 +293,6 @@ export class Client implements AsyncDisposable {
     const call = startInTurn(() => run({ until, waits, signals: [signal, this.#closed.signal] }), until);
     this.#acquiring.add(call);
     return keepAlive(call).finally(() => this.#acquiring.delete(call));
-  }
-
-  async #lockInOrder(names: string[], options: LockOptions, bounds: Bounds): Promise<Grants> {
-    const grants: Grant[] = [];
-    const lost = new AbortController();
-    try {
-      for (const name of names) {
-        const grant = await this.#lock(name, options, { ...bounds, signals: [...bounds.signals, lost.signal] });
-        grants.push(grant);
-        const { signal } = grant;
-        onAbort([signal], () => lost.abort(signal.reason));
-        grant.check();
-      }
-      const all = new Grants(grants);
-      all.check();
-      handOver(bounds, grants);
-      return all;
-    } catch (e) {
-      await releaseWithin(bounds, grants);
-      throw e;
-    }
   }
 
   /** Acquires one lock, and reports that to the hook. */
@@ -470,14 +474,44 @@ export class Client implements AsyncDisposable {
    */
   async campaign<T>(name: string, lead: Work<T>, options: LockOptions = {}): Promise<T> {
     checkWork("lead", lead);
-    if (options.tier === "fast" || (options.mode ?? "exclusive") !== "exclusive") {
-      throw new InvalidError("an election requires an exclusive lock of the strict tier");
-    }
+    checkExclusiveOptions("an election", options);
     for (;;) {
       const grant = await this.#lockUnused(name, options);
       const finished = await runLeader(grant, lead, this.#context.log, options.signal);
       if (finished) return finished.result;
     }
+  }
+
+  /**
+   * Joins a group of workers, in any SDK, and calls `work` for each partition that this worker owns, as `campaign`
+   * would. Partition `i` is the lock `group/i`. There must be 1 to 10,000 partitions, and at most 1,000 workers get a
+   * share. The shares differ by at most one, and a join or an exit moves only the share of that worker. The client
+   * needs the verbs acquire and read for the group's names.
+   *
+   * When a partition is to move, the signal of `work` aborts with a MortiseError whose reason is "REBALANCED". The
+   * partition moves only after `work` has settled or the grant is lost. `timeoutMs` limits each wait to join, and the
+   * other options apply to the lock of each partition.
+   *
+   * It settles as a `work` that settles before its signal has aborted. It rejects with InvalidError if the group runs
+   * with another number of partitions, and otherwise as `campaign` does, which includes an abort and `close`. In each
+   * case it first stops every `work`, waits for it, and releases its lock.
+   */
+  async share<T>(group: string, partitions: number, work: PartitionWork<T>, options: LockOptions = {}): Promise<T> {
+    check("group", group, nameRule(maxNameBytes - membersSuffix.length));
+    check("partitions", partitions, whole(1, maxPartitions));
+    checkWork("work", work);
+    checkExclusiveOptions("share", options);
+    return share({
+      group,
+      partitions,
+      work,
+      options: withSuspension(options, this.#maxSuspendMs),
+      closed: this.#closed.signal,
+      log: this.#context.log,
+      lock: this.#lockUnused.bind(this),
+      watch: this.watch.bind(this),
+      list: this.list.bind(this),
+    });
   }
 
   /** Yields the leader of an election, or undefined, now and whenever it changes. */
@@ -542,8 +576,8 @@ export class Client implements AsyncDisposable {
   /**
    * Ends all grants and waits, and frees the locks. Those that take longer than requestTimeoutMs expire instead.
    *
-   * The lock of a running `withLock`, `campaign` or `await using` scope stays held until that ends. `close` does not
-   * wait for it. A lost or suspended grant keeps its lock-delay.
+   * The lock of a running `withLock`, `campaign`, `share` or `await using` scope stays held until that ends. `close`
+   * does not wait for it. A lost or suspended grant keeps its lock-delay.
    */
   close(): Promise<void> {
     if (this.#closing) return this.#closing;

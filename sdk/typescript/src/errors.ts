@@ -29,6 +29,8 @@ export class DeniedError extends MortiseError {
 /** A quota or limit was reached, or the cluster is overloaded. */
 export class QuotaError extends MortiseError {
   override readonly name = "QuotaError";
+  /** @internal The limit or quota that the service has named. */
+  declare limitName?: string;
 }
 
 /** No gateway could serve the request in time. */

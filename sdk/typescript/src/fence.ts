@@ -6,6 +6,7 @@ import { check } from "./checks.js";
 import { DriverErrors } from "./driver-errors.js";
 import { InvalidError, MortiseError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
+import type { Grants } from "./grants.js";
 
 /** "mysql" includes MariaDB. */
 export type Dialect = "postgres" | "mysql";
@@ -64,29 +65,33 @@ function countOtherEngines(table: string): string {
   );
 }
 
-/** The statements that check a grant's token on one connection. */
+/** The statements that check the tokens of some grants on one connection. */
 class Fence {
   readonly driverErrors: DriverErrors;
   private readonly dialect: Dialect;
   private readonly table: string;
+  /** In byte order, so that two transactions cannot deadlock on the rows. */
+  private readonly grants: Grant[];
   private readonly undo: string[] = [];
 
   constructor(
     private readonly connection: SQLConnection,
-    private readonly grant: Grant,
+    private readonly held: Grant | Grants,
     options: FenceOptions,
   ) {
     const { dialect, table } = withDefaults(options);
     this.dialect = dialect;
     this.table = table;
     check("connection", connection, ["an object with the method query", (v) => typeof v?.query === "function"]);
-    if (!grant.fenced || grant.mode !== "exclusive") {
-      throw new InvalidError(`fencing requires an exclusive lock of the strict tier (got "${grant.name}")`);
+    this.grants = Symbol.iterator in held ? [...held] : [held];
+    for (const { fenced, mode, name } of this.grants) {
+      if (fenced && mode === "exclusive") continue;
+      throw new InvalidError(`fencing requires an exclusive lock of the strict tier (got "${name}")`);
     }
     if ("totalCount" in connection || "getConnection" in connection) {
       throw new InvalidError("connection must not be a pool, which would run each statement on another connection");
     }
-    grant.check();
+    held.check();
     this.driverErrors = new DriverErrors(connection);
   }
 
@@ -127,13 +132,13 @@ class Fence {
   }
 
   /** In PostgreSQL, waits for the previous transaction, and ends it if it has a lower token and stalls. */
-  async takeAdvisoryLock(): Promise<void> {
+  private async takeAdvisoryLock(grant: Grant): Promise<void> {
     if (this.dialect !== "postgres") return;
-    const hex = Buffer.from(this.grant.name).toString("hex");
+    const hex = Buffer.from(grant.name).toString("hex");
     const values: Record<string, string> = {
       key: `hashtextextended('${hex}', '${this.table}'::regclass::oid::bigint)`,
-      token: String(this.grant.token),
-      seconds: String(Math.max(Math.ceil(this.grant.remainingMs / 1000), 1)),
+      token: String(grant.token),
+      seconds: String(Math.max(Math.ceil(grant.remainingMs / 1000), 1)),
     };
     const fill = (sql: string) => sql.replace(/\{(\w+)\}/g, (_, name) => values[name]);
     if ((await this.rows(fill(tryAdvisoryLock))).length > 0) return;
@@ -146,11 +151,14 @@ class Fence {
   }
 
   async check(): Promise<void> {
-    // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
-    const hex = Buffer.from(this.grant.name).toString("hex");
-    if (this.dialect === "mysql") await this.recordMySQL(`x'${hex}'`);
-    else await this.recordPostgres(`convert_from(decode('${hex}', 'hex'), 'UTF8')`);
-    this.grant.check(); // the wait for the row may have outlasted the grant
+    for (const grant of this.grants) {
+      await this.takeAdvisoryLock(grant);
+      // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
+      const hex = Buffer.from(grant.name).toString("hex");
+      if (this.dialect === "mysql") await this.recordMySQL(grant, `x'${hex}'`);
+      else await this.recordPostgres(grant, `convert_from(decode('${hex}', 'hex'), 'UTF8')`);
+      this.held.check(); // the wait for the row may have outlasted a grant
+    }
   }
 
   /**
@@ -158,24 +166,24 @@ class Fence {
    * scan the table, because the literal's collation may differ from that of the index. Under SERIALIZABLE its predicate
    * locks would also cover the rows of other locks.
    */
-  private async recordPostgres(resource: string): Promise<void> {
+  private async recordPostgres(grant: Grant, resource: string): Promise<void> {
     const accepted = await this.rows(
-      `INSERT INTO ${this.table} AS f (resource, token) VALUES (${resource}, ${this.grant.token}) ` +
+      `INSERT INTO ${this.table} AS f (resource, token) VALUES (${resource}, ${grant.token}) ` +
         "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token RETURNING token",
     );
-    if (accepted.length === 0) throw this.staleToken();
+    if (accepted.length === 0) throw this.staleToken(grant);
   }
 
   /** docs/use/fencing.md gives the reason for each statement, and for their order. */
-  private async recordMySQL(resource: string): Promise<void> {
-    const { table, grant } = this;
+  private async recordMySQL(grant: Grant, resource: string): Promise<void> {
+    const { table } = this;
     const where = `WHERE resource = ${resource}`;
     await this.connection.query(
       `INSERT INTO ${table} (resource, token, version) VALUES (${resource}, 0, 0) ` +
         "ON DUPLICATE KEY UPDATE token = token",
     );
     const [[highest, version]] = await this.rows(`SELECT token, version FROM ${table} ${where} FOR UPDATE`);
-    if (BigInt(highest) > grant.token) throw this.staleToken();
+    if (BigInt(highest) > grant.token) throw this.staleToken(grant);
     const [[visible, otherEngines]] = await this.rows(
       `SELECT (SELECT count(*) FROM ${table} ${where} AND version = ${version}) AS visible, ` +
         `(${countOtherEngines(table)}) AS other_engines`,
@@ -192,15 +200,14 @@ class Fence {
     await this.connection.query(`UPDATE ${table} SET token = ${grant.token}, version = version + 1 ${where}`);
   }
 
-  private staleToken(): StaleTokenError {
-    const { name, token } = this.grant;
+  private staleToken({ name, token }: Grant): StaleTokenError {
     return new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
   }
 
   /** Lowers a group of timeouts to the remaining lease. */
   private async limit(settings: string): Promise<void> {
-    const ms = Math.max(Math.floor(this.grant.remainingMs), 1); // 0 would disable a timeout
-    this.grant.check(); // and 1 ms would end the connection
+    const ms = Math.max(Math.floor(this.held.remainingMs), 1); // 0 would disable a timeout
+    this.held.check(); // and 1 ms would end the connection
     if (this.dialect === "postgres") {
       const value = `LEAST(NULLIF(setting::bigint, 0), ${ms})::text`;
       await this.rows(`SELECT set_config(name, ${value}, true) FROM pg_settings WHERE name IN (${settings})`);
@@ -222,12 +229,11 @@ class Fence {
     let mayHaveCommitted = false;
     try {
       await this.limit(dialects[this.dialect].clientTimeouts);
-      await this.takeAdvisoryLock();
       await this.check();
       await this.limit(dialects[this.dialect].statementTimeouts);
       await this.setMarker("fenced");
       const result = await write();
-      this.grant.check();
+      this.held.check();
       if (!(await this.hasMarker("fenced"))) {
         throw new InvalidError(
           "the fenced transaction ended early, so later statements were not fenced; " +
@@ -240,7 +246,7 @@ class Fence {
     } catch (e) {
       const connected = await this.tryQuery("ROLLBACK");
       if (connected || mayHaveCommitted || e instanceof MortiseError) throw e;
-      this.grant.check();
+      this.held.check();
       throw this.connectionFailure(e);
     } finally {
       for (const statement of this.undo) await this.tryQuery(statement);
@@ -250,7 +256,7 @@ class Fence {
   /** The error of a statement on a closed connection does not say why it was closed. */
   private connectionFailure(cause: unknown): MortiseError {
     const error = new MortiseError(
-      `the fenced transaction for "${this.grant.name}" did not commit, because its connection failed ` +
+      `the fenced transaction for "${this.grants[0].name}" did not commit, because its connection failed ` +
         `(${String(this.driverErrors.first ?? cause)}); the database closes the connection after a pause as long as ` +
         "the remaining lease, so move slow work out of the transaction or raise ttlMs, and retry on a new connection",
     );
@@ -286,6 +292,7 @@ function warnUnbounded(): void {
 /**
  * Checks the grant's token in the caller's transaction, which it neither commits nor rolls back. Await it before the
  * statements that the lock protects, and roll back after any error. A rollback to an earlier savepoint undoes it.
+ * For the result of `lockAll`, it checks the token of each name, in byte order.
  *
  * It changes no setting. In PostgreSQL, if a transaction of the same role with a lower token has the row, and one of
  * its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB needs
@@ -298,14 +305,17 @@ function warnUnbounded(): void {
  * InvalidError if the connection has no transaction. If the transaction's snapshot lacks the last fenced write, it
  * rejects with StaleSnapshotError in MySQL, and with the driver's serialization failure in PostgreSQL.
  */
-export async function checkFence(connection: SQLConnection, grant: Grant, options: FenceOptions = {}): Promise<void> {
+export async function checkFence(
+  connection: SQLConnection,
+  grant: Grant | Grants,
+  options: FenceOptions = {},
+): Promise<void> {
   const fence = new Fence(connection, grant, options);
   if (!(await fence.inTransaction())) {
     throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
   }
   fence.driverErrors.preventCrash();
   await fence.warnWithoutIdleTimeout();
-  await fence.takeAdvisoryLock();
   await fence.check();
 }
 
@@ -316,7 +326,8 @@ const outerTransaction = "the connection has a transaction, which the commit wou
 /**
  * Runs `write` in one transaction with a check of the grant's token, and commits if the grant is still valid. `write`
  * must use the same connection, and must not commit. In MySQL it must also run no DDL and stop at the first error.
- * The connection must have no open transaction; `checkFence` joins one.
+ * The connection must have no open transaction; `checkFence` joins one. For the result of `lockAll`, it checks the
+ * token of each name, in byte order, and all grants must stay valid.
  *
  * A paused holder must not block the next one. Each statement, and each gap between statements, is therefore limited to
  * the lease that remains at the start. MySQL, unlike MariaDB, limits only SELECT statements.
@@ -328,7 +339,7 @@ const outerTransaction = "the connection has a transaction, which the commit wou
  */
 export async function fencedTransaction<T>(
   connection: SQLConnection,
-  grant: Grant,
+  grant: Grant | Grants,
   write: () => Promise<T>,
   options: FenceOptions = {},
 ): Promise<T> {

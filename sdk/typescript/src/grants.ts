@@ -26,7 +26,7 @@ function firstOf(holds: Hold[], onThrow: () => void): AbortSignal {
  * It becomes invalid as soon as one of its grants does, and the other locks then stay held until it is released. It
  * stays invalid after a suspension; only the grants from `get` resume.
  */
-export class Grants implements AsyncDisposable, Disposable {
+export class Grants implements AsyncDisposable, Disposable, Iterable<Grant> {
   /** Aborts with the LostError of the first grant that becomes invalid. Reading it compares the clock. */
   readonly signal: AbortSignal;
   readonly #grants: Grant[];
@@ -48,6 +48,11 @@ export class Grants implements AsyncDisposable, Disposable {
     const grant = this.#byName.get(name);
     if (!grant) throw new InvalidError(`lock "${name}" was not passed to lockAll`);
     return grant;
+  }
+
+  /** Yields the grants in the byte order of their names, which is the order in which to check their fences. */
+  [Symbol.iterator](): IterableIterator<Grant> {
+    return this.#grants.values();
   }
 
   /** Whether all grants have been valid without interruption. */

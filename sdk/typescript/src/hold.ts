@@ -103,6 +103,7 @@ export class Hold<G extends object = object> {
   private suspect = false;
   private warnedOfNesting = false;
   private controller?: AbortController; // made on demand, because a signal costs more than a request
+  private ending?: AbortController; // made on demand too
   private handle?: WeakRef<G>;
   private readonly limit: number; // the end of the maximum hold
   private readonly maxSuspendMs: number;
@@ -133,6 +134,13 @@ export class Hold<G extends object = object> {
   /** Aborts with the next stopCause. */
   get signal(): AbortSignal {
     return (this.controller ??= this.newController()).signal;
+  }
+
+  /** Aborts when the hold ends. Unlike `signal`, it outlasts a suspension, and a close while a scope uses the hold. */
+  get ended(): AbortSignal {
+    this.ending ??= new AbortController();
+    if (this.endReason) this.ending.abort();
+    return this.ending.signal;
   }
 
   /** A suspension has told the work to stop. Unless the hold resumes, it must end as a lost one (H19). */
@@ -339,6 +347,7 @@ export class Hold<G extends object = object> {
     this.endObservation(cause.reason);
     this.endSuspension();
     this.stop(cause);
+    this.ending?.abort();
     return cause;
   }
 }

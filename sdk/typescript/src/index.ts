@@ -22,4 +22,4 @@ export { idempotencyKey } from "./idempotency.js";
 export type { LockOptions } from "./lock-options.js";
 export type { ClientOptions, Logger } from "./options.js";
 export type { Holder, ListedLock, LockInfo, ReadOptions, Reservation } from "./reads.js";
-export type { Work } from "./scope.js";
+export type { PartitionWork, Work } from "./scope.js";

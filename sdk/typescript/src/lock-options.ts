@@ -76,8 +76,21 @@ export function checkLockOptions(name: string, options: LockOptions): void {
   checkOptions(options, lockRules);
 }
 
+/** @internal Checks the options of a call whose grants must exclude each other and be fenced. */
+export function checkExclusiveOptions(call: string, options: LockOptions): void {
+  checkOptions(options, lockRules);
+  if (options.tier === "fast" || (options.mode ?? "exclusive") !== "exclusive") {
+    throw new InvalidError(`${call} requires an exclusive lock of the strict tier`);
+  }
+}
+
 /** @internal */
 export function checkReserveOptions(options: object): void {
+  checkOptions(options, { timeoutMs: lockRules.timeoutMs, signal: lockRules.signal, value: lockRules.value });
+}
+
+/** @internal */
+export function checkUnreserveOptions(options: object): void {
   checkOptions(options, { timeoutMs: lockRules.timeoutMs, signal: lockRules.signal });
 }
 

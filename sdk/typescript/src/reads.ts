@@ -17,6 +17,8 @@ export interface Reservation {
   handle: string;
   client: string;
   remainingMs: number;
+  /** The value with which it was made, or "". */
+  value: string;
 }
 
 /** The state of a lock. `delayedMs` is the remaining lock-delay or minimum hold of an ended hold. */
@@ -56,5 +58,6 @@ export function lockInfo(r: Responses["Describe"]): LockInfo {
 
 /** @internal Returns the property `reservation`, or no property if the lock is not reserved. */
 export function reserved({ reservation: r }: Reserved): { reservation?: Reservation } {
-  return r ? { reservation: { handle: r.handle, client: r.client, remainingMs: r.remaining_ms } } : {};
+  if (!r) return {};
+  return { reservation: { handle: r.handle, client: r.client, remainingMs: r.remaining_ms, value: r.value ?? "" } };
 }

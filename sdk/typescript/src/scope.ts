@@ -12,6 +12,9 @@ const { isGeneratorFunction, isGeneratorObject } = process.getBuiltinModule("nod
 /** Work under a lock. It must settle soon after its signal aborts. */
 export type Work<T> = (grant: Grant, signal: AbortSignal) => T | Promise<T>;
 
+/** Work on one partition of Client.share, which is numbered from 0. It must settle soon after its signal aborts. */
+export type PartitionWork<T> = (partition: number, grant: Grant, signal: AbortSignal) => T | Promise<T>;
+
 /** @internal Throws InvalidError for work that could not run under a lock. */
 export function checkWork(argument: string, work: unknown): void {
   check(argument, work, callable);

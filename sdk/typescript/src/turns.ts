@@ -53,6 +53,11 @@ export const inStartedTurn = newRunner(500);
 /** Each fast lock has its own renewals. They must neither wait for calls, nor delay the renewals of a session. */
 export const inFastTurn = newRunner(1000);
 
+/** Resolves as a task. Unlike startInTurn, it keeps the async context of its caller. */
+export function turn(until: number): Promise<void> {
+  return new Promise((resolve) => inTurn(resolve, until));
+}
+
 /** Calls an async function as a task. */
 export function startInTurn<T>(operation: () => Promise<T>, until: number): Promise<T> {
   return new Promise((resolve) => inTurn(() => resolve(operation()), until));

@@ -40,6 +40,11 @@ export function onAbort(signals: Signals, listener: Listener): () => void {
   return () => signals.forEach((signal) => signal && unsubscribe(signal, listener));
 }
 
+/** Resolves once a signal has aborted. */
+export function whenAborted(signal: AbortSignal): Promise<void> {
+  return new Promise((resolve) => (signal.aborted ? resolve() : onAbort([signal], () => resolve())));
+}
+
 const exitListeners = new Set<() => void>();
 const dispatchExit = () => exitListeners.forEach((listener) => listener());
 

@@ -23,6 +23,7 @@ import "./network.test.js";
 import "./hook.test.js";
 import "./call-sites.test.js";
 import "./server-binary.test.js";
+import "./sets.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
 const noCert = { certFile: undefined, keyFile: undefined };

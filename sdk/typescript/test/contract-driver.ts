@@ -22,6 +22,7 @@ interface Request {
   allow_plaintext_token?: boolean;
   name: string;
   names?: string[];
+  partitions?: number;
   try?: boolean;
   timeout_ms?: number;
   fast_ttl_ms?: number;
@@ -105,7 +106,7 @@ class Call {
   }
 
   async run(target: Call, stop?: AbortSignal): Promise<unknown> {
-    const { op, name, names = [], handle, duration_ms = 0 } = this.request;
+    const { op, name, names = [], partitions = 0, handle, duration_ms = 0 } = this.request;
     switch (op) {
       case "open":
         return this.open();
@@ -119,6 +120,11 @@ class Call {
         this.grants = await target.client.lockAll(names, this.options());
         this.result.tokens = names.map((name) => this.grants!.get(name)!.token);
         return;
+      case "lock_any":
+        this.grant = await target.client.lockAny(names, this.options());
+        return Object.assign(this.result, { name: this.grant.name, token: this.grant.token });
+      case "share":
+        return target.client.share(name, partitions, this.work, { ...this.options(), signal: this.cancel.signal });
       case "scope":
         return target.client[handle ? "withClaim" : "withLock"](handle ?? name, this.body, this.options());
       case "reserve": {
@@ -215,6 +221,13 @@ class Call {
       if (inner.request.op === "leave") return;
       await inner.serve(stop);
     }
+  };
+
+  readonly work = async (partition: number, { token }: Grant, stop: AbortSignal) => {
+    this.emit({ work: { partition, token, running: true } });
+    if (!stop.aborted) await once(stop, "abort");
+    await sleep(this.request.duration_ms ?? 0);
+    this.emit({ work: { partition, token, running: false } });
   };
 
   async *items(client: Client) {

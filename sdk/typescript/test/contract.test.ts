@@ -319,6 +319,24 @@ simulatedTest("lockAll keeps no lock after a try, a loss or its one timeout", as
   assert.deepEqual([...held], ["c"]);
 });
 
+simulatedTest("lockAll reports a busy name if its time ends between the try and the wait", async (s) => {
+  const { held, serve } = start(s);
+  held.add("a");
+  s.serve = (request) => request.body.poll || serve(request);
+  await assertTimesOut(s, s.client.lockAll(["a", "b"], { timeoutMs: 1000 }), /HeldError: lock "a"/);
+});
+
+simulatedTest("lockAny fails at a full quota of holds, and gives up its permit", async (s) => {
+  const { held, serve } = start(s);
+  const error = { code: "RESOURCE_EXHAUSTED", message: "full", reason: "QUOTA_EXCEEDED", retry_after_ms: 100 };
+  s.serve = (request) => {
+    if (request.body.name !== "a") return serve(request);
+    request.respond({ error: { ...error, limit_name: "client_holds" } }, 429);
+  };
+  await assert.rejects(settle(s, s.client.lockAny(["a"]), 1100), /QuotaError: full/);
+  assert.equal(held.size, 0);
+});
+
 simulatedTest("the grants of lockAll read the clock, and their scope outlasts close", async (s) => {
   const { held } = start(s);
   const lost = await settle(s, s.client.lockAll(["c", "d"]));
@@ -340,7 +358,8 @@ simulatedTest("the grants of lockAll read the clock, and their scope outlasts cl
 
 for (const ending of ["release", "await using"]) {
   simulatedTest(`${ending} keeps the lock-delay of all locks of lockAll if one is interrupted`, async (s) => {
-    const { held } = start(s);
+    const { held, serve } = start(s);
+    s.serve = (request) => setTimeout(() => serve(request), request.body.name === "b" ? 10 : 0);
     const grants = await settle(s, s.client.lockAll(["a", "b"], { maxHoldMs: 1000, lockDelayMs: 8000 }));
     const work = async () => {
       await using _ = ending === "release" ? undefined : grants;

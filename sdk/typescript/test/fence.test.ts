@@ -70,6 +70,39 @@ for (const dialect of ["postgres", "mysql"] as const) {
     await fencedTransaction(db, grant, () => checkFence(db, grant, options), options);
   });
 
+  test(`the grants of lockAll are checked in byte order in ${dialect}`, async (t) => {
+    const { client, db, options, grant } = await setUp(t, dialect);
+    const names = ["a", "\uff5e", "🔒"].map((suffix) => `${grant.name}/${suffix}`);
+    const hex = names.map((name) => Buffer.from(name).toString("hex"));
+    const grants = await client.lockAll([names[2], names[0], names[1]]);
+    const tokens = async () => {
+      const all = await rows(db, `SELECT resource, token FROM ${options.table}`);
+      return names.map((name) => Number(all.find(([resource]) => resource === name)?.[1]));
+    };
+    let checked: number[] = [];
+    const query = (sql: string) => {
+      if (sql.startsWith("INSERT")) checked.push(hex.findIndex((name) => sql.includes(name)));
+      return db.query(sql);
+    };
+    const transact = () => fencedTransaction({ query }, grants, async () => {}, options);
+    const join = async () => {
+      await db.query("BEGIN");
+      await checkFence({ query }, grants, options).finally(() => db.query("COMMIT"));
+    };
+    for (const run of [transact, join]) {
+      await db.query(`DELETE FROM ${options.table} WHERE resource LIKE '${grant.name}/%'`);
+      checked = [];
+      await run();
+      assert.deepEqual([checked, await tokens()], [[0, 1, 2], [...grants].map(({ token }) => token)]);
+      await db.query(`UPDATE ${options.table} SET token = token + 1 WHERE resource = '${names[1]}'`);
+      await assert.rejects(run(), { name: "StaleTokenError", message: new RegExp(names[1]) });
+    }
+    await db.query(`DELETE FROM ${options.table} WHERE resource LIKE '${grant.name}/%'`);
+    await assert.rejects(fencedTransaction(db, grants, () => grants.get(names[2]).release(), options), LostError);
+    assert.deepEqual(await tokens(), [NaN, NaN, NaN]);
+    await assert.rejects(checkFence(db, await client.lockAll(["x", "y"], { tier: "fast" }), options), /strict tier/);
+  });
+
   test(`a grant that ends during the check is rejected in ${dialect}`, async (t) => {
     const { db, options, grant } = await setUp(t, dialect);
     const query = async (sql: string) => {

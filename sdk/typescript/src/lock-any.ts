@@ -1,0 +1,150 @@
+// Client.lockAny. docs/internals/sets.md defines the algorithm.
+
+import { type Bounds, discard, type Locker, releaseWithin, timeoutCause, tryWithin, withSignal } from "./acquiring.js";
+import { HeldError, QuotaError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import type { LockOptions } from "./lock-options.js";
+import type { LockInfo } from "./reads.js";
+import { maxNameBytes, shuffled } from "./sets.js";
+import { whenAborted } from "./waiting.js";
+
+const { createHash } = process.getBuiltinModule("node:crypto");
+
+/** A Describe lists no more holders. */
+export const maxLockAnyNames = 1000;
+
+const rosterSuffix = "-busy";
+const turnSuffix = "-turn";
+/** How often a caller follows the roster, before it assumes that unlisted names are in use. */
+const guesses = 4;
+/** How long a shard that does not answer can keep a caller from the names of other shards. */
+const probeMs = 1000;
+
+/** Returns the semaphore's name for sorted names. The access rules and quotas of the first name cover it. */
+export function poolName(names: string[]): string {
+  const suffix = `#pool-${createHash("sha256").update(names.join("\n")).digest("hex").slice(0, 16)}`;
+  const room = Buffer.alloc(maxNameBytes - suffix.length - rosterSuffix.length);
+  return room.toString("utf8", 0, room.write(names[0])) + suffix; // write omits a character that does not fit
+}
+
+function isFree({ holders, waiters, delayedMs, reservation }: LockInfo): boolean {
+  return holders.length === 0 && waiters === 0 && delayedMs === 0 && !reservation;
+}
+
+/** The state of one call of lockAny. */
+export class Pool {
+  private readonly name: string;
+  /** The latest report of a busy name. */
+  private busy?: HeldError;
+
+  constructor(
+    private readonly locker: Locker,
+    private readonly names: string[],
+    private readonly options: LockOptions,
+    private readonly bounds: Bounds,
+  ) {
+    this.name = poolName(names);
+  }
+
+  /** Returns an unused grant of one of the names. */
+  async lock(): Promise<Grant> {
+    const { locker, names, bounds } = this;
+    let permit: Grant | undefined;
+    try {
+      permit = await locker.lock(this.name, { mode: "counted", limit: names.length }, bounds);
+      const grant = await (bounds.waits ? this.wait() : this.tryFree(bounds));
+      void this.occupy(names.indexOf(grant.name), permit, grant.hold.ended);
+      return grant;
+    } catch (e) {
+      const error = timeoutCause(bounds, e, this.busy);
+      if (permit) await releaseWithin(bounds, [permit]);
+      if (error instanceof HeldError) {
+        error.message = `none of the ${names.length} names is free: ${error.message}`;
+        Error.captureStackTrace(error); // the stack repeats the message
+      }
+      throw error;
+    }
+  }
+
+  /** Finds a name for a caller that has a permit. Unless other programs use the names, a guess succeeds. */
+  private async wait(): Promise<Grant> {
+    for (let i = 0; i < guesses; i++) {
+      const grant = await this.guess(tryWithin(this.bounds, probeMs)).catch((e) => {
+        // The waits for permits can keep that quota full for ever.
+        if (e instanceof QuotaError && e.limitName?.endsWith("holds")) throw e;
+      });
+      if (grant) return grant;
+    }
+    const turn = await this.locker.lock(this.name + turnSuffix, {}, this.bounds);
+    try {
+      return await this.tryFree(tryWithin(this.bounds, 2 * probeMs)).catch(() => this.waitForAll());
+    } finally {
+      void discard(turn);
+    }
+  }
+
+  /** Tries a random name that the roster does not list, if there is any. */
+  private async guess(bounds: Bounds): Promise<Grant | undefined> {
+    // A caller need not have the verb read.
+    const roster = await this.locker.describe(this.name + rosterSuffix, bounds).catch(() => undefined);
+    const listed = new Set(roster?.holders.map((holder) => holder.value));
+    const [index] = shuffled(this.names.length, (i) => !listed.has(String(i)));
+    return index === undefined ? undefined : this.tryName(index, bounds);
+  }
+
+  /** Tries the names that are not known to be in use, one at a time, since a surplus grant could fail other tries. */
+  private async tryFree(bounds: Bounds): Promise<Grant> {
+    const probe = tryWithin(bounds, probeMs);
+    const describe = (name: string) => this.locker.describe(name, probe).then(isFree, () => undefined);
+    const free = await Promise.all(this.names.map(describe));
+    const order = [true, undefined].flatMap((state) => shuffled(free.length, (i) => free[i] === state));
+    for (const index of order) {
+      try {
+        return await this.tryName(index, bounds);
+      } catch (e) {
+        if (!(e instanceof HeldError)) throw e;
+      }
+    }
+    return this.tryName(0, bounds); // its error describes a holder
+  }
+
+  private async tryName(index: number, bounds: Bounds): Promise<Grant> {
+    try {
+      return await this.locker.lock(this.names[index], this.options, bounds);
+    } catch (e) {
+      if (e instanceof HeldError) this.busy = e;
+      throw e;
+    }
+  }
+
+  /** Waits for all names, and returns the first result. */
+  private async waitForAll(): Promise<Grant> {
+    const cancel = new AbortController();
+    const bounds = withSignal(this.bounds, cancel.signal);
+    const waits = this.names.map((name) => this.locker.lock(name, this.options, bounds));
+    const first = Promise.race(waits);
+    const winner = await first.catch(() => undefined);
+    cancel.abort();
+    for (const result of await Promise.allSettled(waits)) {
+      if (result.status === "fulfilled" && result.value !== winner) void discard(result.value);
+    }
+    return first;
+  }
+
+  /**
+   * Keeps the permit, and lists a name in the roster, until the name's hold has ended. It must not refer to the grant,
+   * which would hide an abandoned grant from the garbage collector.
+   */
+  private async occupy(index: number, permit: Grant, ended: AbortSignal): Promise<void> {
+    const end = whenAborted(ended);
+    void end.then(() => discard(permit));
+    const bounds = { until: Infinity, waits: false, signals: [ended, this.locker.closed] };
+    try {
+      const entry = await this.locker.lock(this.name + rosterSuffix, { mode: "shared", value: String(index) }, bounds);
+      await end;
+      await discard(entry);
+    } catch {
+      // Without the entry, another caller only needs a further guess.
+    }
+  }
+}

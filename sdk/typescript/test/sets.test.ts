@@ -1,0 +1,120 @@
+// Tests of lockAll, lockAny and share that the scenarios of all SDKs cannot express.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Client, Grant } from "mortise-lock";
+import { DevServer } from "mortise-lock/testing";
+import { internal } from "./simulation.js";
+
+const { poolName } = internal("./lock-any.js");
+const { quotaOf } = internal("./share.js");
+
+async function eventually(condition: () => unknown) {
+  while (!(await condition())) await sleep(20);
+}
+
+async function inUse(client: Client, prefix: string): Promise<string[]> {
+  const names = [];
+  for await (const { name } of client.list(prefix)) names.push(name);
+  return names;
+}
+
+const stopped = (signal: AbortSignal) => signal.aborted || once(signal, "abort");
+
+test("a pool's name loses whole characters of a long first name", () => {
+  assert.equal(poolName(["a", "b"]), "a#pool-7e18f737311b2dc3");
+  assert.equal(poolName(["🔒".repeat(128)]), `${"🔒".repeat(121)}#pool-54551fbc076431f2`);
+});
+
+test("quotas add up, and favour older members", () => {
+  const tokens = [30, 10, 40, 20];
+  assert.deepEqual([10, 20, 30, 40, 50].map((own) => quotaOf(14, tokens, own)), [4, 4, 3, 3, 0]);
+});
+
+test("sets", { timeout: 180_000 }, async (t) => {
+  const server = await DevServer.start();
+  t.after(() => server.close());
+  const [a, b] = [1, 2].map(() => server.client({ ttlMs: 600_000 })); // the service expires none of their holds
+
+  await t.test("lockAll frees its later fast locks while it waits", async () => {
+    const fast = { tier: "fast", ttlMs: 600_000 } as const;
+    const first = await b.lock("fast/1", fast);
+    const all = a.lockAll(["fast/1", "fast/2"], fast);
+    await sleep(200);
+    await (await b.lock("fast/2", fast)).release();
+    await first.release();
+    assert.ok(await (await all).release());
+  });
+
+  await t.test("lockAll takes more names than a batch", async () => {
+    const names = Array.from({ length: 4098 }, (_, i) => `many/${String(i).padStart(4, "0")}`);
+    await using grants = await a.lockAll([...names].reverse());
+    assert.deepEqual([...grants].map((grant) => grant.name), names);
+  });
+
+  await t.test("a pool's locks end with a lost grant", async () => {
+    const work = (_: Grant, signal: AbortSignal) => stopped(signal);
+    await assert.rejects(a.withLockAny(["lost/1", "lost/2"], work, { maxHoldMs: 200 }), { reason: "max_hold" });
+    await eventually(async () => (await inUse(b, "lost/")).length === 0);
+  });
+
+  await t.test("the signal of lockAny has no effect on its grant", async () => {
+    const controller = new AbortController();
+    await using grant = await a.lockAny(["kept/1"], { signal: controller.signal });
+    controller.abort();
+    await eventually(async () => (await inUse(b, "kept/")).length === 3); // with the permit and the roster
+    await assert.rejects(b.lockAny([grant.name], { timeoutMs: 0 }), /HeldError: none of the 1 names is free/);
+  });
+
+  await t.test("share settles as a function that ends by itself, after the others", async () => {
+    for (const fails of [false, true]) {
+      const running = new Set<number>();
+      const work = async (partition: number, _: Grant, signal: AbortSignal) => {
+        if (running.add(partition).size < 3) await stopped(signal);
+        await sleep(50);
+        running.delete(partition);
+        if (fails) throw new RangeError(String(signal.aborted));
+        return signal.aborted;
+      };
+      const result = await a.share("ends", 3, work).catch(String);
+      assert.deepEqual([result, running.size, await inUse(b, "ends/")], [fails ? "RangeError: false" : false, 0, []]);
+    }
+  });
+
+  await t.test("a partition gets a new term after its function has resigned", async () => {
+    let terms = 0;
+    assert.equal(await a.share("resigns", 1, (_, grant) => (++terms < 3 ? grant.release().then(() => 0) : terms)), 3);
+  });
+
+  await t.test("a stuck function keeps only its own partition after the grace period", async () => {
+    const [leave, unstick, stop] = [new AbortController(), new AbortController(), new AbortController()];
+    const signals = new Map<number, AbortSignal>();
+    const stuck = (partition: number, _: Grant, signal: AbortSignal) => {
+      signals.set(partition, signal);
+      return stopped(partition === 0 ? unstick.signal : signal);
+    };
+    const leaving = assert.rejects(a.share("stuck", 3, stuck, { signal: leave.signal }), { name: "AbortError" });
+    await eventually(() => signals.size === 3);
+    const owned = new Set<number>();
+    const work = (partition: number, _: Grant, signal: AbortSignal) => owned.add(partition) && stopped(signal);
+    const staying = assert.rejects(b.share("stuck", 3, work, { signal: stop.signal }), { name: "AbortError" });
+    await eventually(() => [...signals.values()].some((signal) => signal.reason?.reason === "REBALANCED"));
+    leave.abort();
+    await eventually(() => owned.size === 2);
+    assert.ok(!owned.has(0));
+    unstick.abort();
+    await leaving;
+    await eventually(() => owned.size === 3);
+    stop.abort();
+    await staying;
+  });
+
+  await t.test("a reservation has a value", async () => {
+    await a.reserve("frozen", 60_000, { value: "release 7" });
+    await a.reserve("plain", 60_000);
+    const locks = await Promise.all(["frozen", "plain"].map((name) => b.describe(name)));
+    assert.deepEqual(locks.map((lock) => lock.reservation?.value), ["release 7", ""]);
+  });
+});
