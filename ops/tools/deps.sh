@@ -16,12 +16,13 @@ need_postgres() {
 	compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || need postgres postgresql
 }
 
-# Debian's Node.js is too old, so this script does not install Node.js.
-need_node() {
-	if [[ $(node --version 2>/dev/null) =~ ^v([0-9]+) ]] && ((BASH_REMATCH[1] >= 26)) && command -v npm >/dev/null; then
+# need_runtime NAME VERSION COMMAND... requires that the first version number which COMMAND prints is at least VERSION.
+# Debian's packages of these runtimes are too old, so it installs nothing.
+need_runtime() {
+	if [[ $("${@:3}" 2>/dev/null) =~ [0-9]+(\.[0-9]+)* ]] && printf '%s\n' "$2" "${BASH_REMATCH[0]}" | sort -C -V; then
 		return
 	fi
-	echo "install Node.js 26 or newer, with npm, to enable the tests that need it" >&2
+	echo "install $1 $2 or newer to enable the tests that need it" >&2
 	if [ "${CI:-}" = true ]; then exit 1; fi
 }
 
@@ -41,10 +42,10 @@ need_for_lint() {
 }
 
 need_for_sdks() {
-	python3 -c 'import ensurepip' 2>/dev/null || missing+=" python3-venv"
-	need_node
-	need javac default-jdk-headless
-	need mvn maven
+	need_runtime Python 3.15 python3 --version
+	need_runtime Node.js 26 node --version
+	need_runtime Java 25 javac --version
+	need_runtime Maven 3.10 mvn --batch-mode --version
 }
 
 # For docs/use/any-language.md. Debian has no .NET, so the Makefile installs it.

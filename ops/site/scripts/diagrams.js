@@ -15,7 +15,7 @@ const palettes = {
 const configuration = ({ page, text, line, box, note, faint }) => ({
   theme: "base",
   fontFamily,
-  flowchart: { nodeSpacing: 24, rankSpacing: 36, padding: 9, wrappingWidth: 280 },
+  flowchart: { nodeSpacing: 24, rankSpacing: 36, padding: 9, wrappingWidth: 280, minNodeWidth: 0 },
   sequence: { mirrorActors: false, width: 96, height: 40, actorMargin: 24, diagramMarginX: 8, noteMargin: 8 },
   themeCSS: "rect { rx: 6px } p { margin: 0; line-height: 1.5 !important }",
   themeVariables: {
