@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,11 +69,12 @@ func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []
 			permit.discard()
 		}
 	}()
-	find := p.tryFree
+	var won *Grant
 	if wait {
-		find = p.await
+		won, err = p.await(inner)
+	} else {
+		won, err = p.tryFree(inner, names)
 	}
-	won, err := find(inner)
 	if err != nil {
 		return nil, p.explain(err)
 	}
@@ -115,7 +117,7 @@ func (p *namePool) await(ctx context.Context) (*Grant, error) {
 	defer turn.discard()
 	probe, cancel := context.WithTimeout(ctx, 2*probeLimit)
 	defer cancel()
-	if g, _ := p.tryFree(probe); g != nil {
+	if g, _ := p.tryFree(probe, p.unlisted(probe)); g != nil {
 		return g, nil
 	}
 	return p.awaitAll(ctx)
@@ -125,26 +127,36 @@ func (p *namePool) await(ctx context.Context) (*Grant, error) {
 func (p *namePool) guess(ctx context.Context) (*Grant, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
+	unlisted := p.unlisted(ctx)
+	if len(unlisted) == 0 {
+		return nil, nil
+	}
+	return p.c.TryLock(ctx, unlisted[rand.N(len(unlisted))], p.opts...)
+}
+
+// unlisted returns the names that the roster does not list.
+func (p *namePool) unlisted(ctx context.Context) (names []string) {
 	roster, _ := p.c.Describe(ctx, p.name+rosterSuffix) // a caller need not have the verb read
 	listed := map[string]bool{}
 	for _, h := range roster.Holders {
 		listed[h.Value] = true
 	}
-	unlisted := shuffled(len(p.names), func(i int) bool { return !listed[strconv.Itoa(i)] })
-	if len(unlisted) == 0 {
-		return nil, nil
+	for i, name := range p.names {
+		if !listed[strconv.Itoa(i)] {
+			names = append(names, name)
+		}
 	}
-	return p.c.TryLock(ctx, p.names[unlisted[0]], p.opts...)
+	return names
 }
 
 // tryFree tries the names that are not known to be in use. It tries one name at a time, because a surplus grant could
 // make the try of another caller fail.
-func (p *namePool) tryFree(ctx context.Context) (*Grant, error) {
+func (p *namePool) tryFree(ctx context.Context, names []string) (*Grant, error) {
 	probe, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
-	states := make([]LockInfo, len(p.names)) // without a name if unknown
+	states := make([]LockInfo, len(names)) // without a name if unknown
 	var wg sync.WaitGroup
-	for i, name := range p.names {
+	for i, name := range names {
 		wg.Go(func() { states[i], _ = p.c.Describe(probe, name) })
 	}
 	wg.Wait()
@@ -154,7 +166,7 @@ func (p *namePool) tryFree(ctx context.Context) (*Grant, error) {
 	order := append(shuffled(len(states), func(i int) bool { return states[i].Name != "" && free(i) }),
 		shuffled(len(states), func(i int) bool { return states[i].Name == "" })...)
 	for _, i := range order {
-		if g, err := p.c.TryLock(ctx, p.names[i], p.opts...); !errors.Is(err, ErrHeld) {
+		if g, err := p.c.TryLock(ctx, names[i], p.opts...); !errors.Is(err, ErrHeld) {
 			return g, err
 		}
 	}
