@@ -44,7 +44,9 @@ type namePool struct {
 const (
 	rosterSuffix, turnSuffix = "-busy", "-turn"
 	// guesses is how often a caller follows the roster, before it assumes that unlisted names are in use.
-	guesses = 4
+	guesses = 16
+	// listingDelay is the age from which an unlisted hold is assumed to be that of another program.
+	listingDelay = time.Second
 	// probeLimit is how long a shard that does not answer can keep a caller from the names of other shards.
 	probeLimit = time.Second
 )
@@ -109,6 +111,10 @@ func (p *namePool) await(ctx context.Context) (*Grant, error) {
 		if limit, _ := ExceededLimit(err); g != nil || strings.HasSuffix(limit, "holds") {
 			return g, err // the waits for permits can keep that quota full for ever
 		}
+		held, ok := errors.AsType[*HeldError](err)
+		if errors.Is(err, errTurnTaken) || ok && (held.Reservation != nil || held.Holder.HeldFor > listingDelay) {
+			break
+		}
 	}
 	turn, err := p.c.Lock(ctx, p.name+turnSuffix, WithOnQueued(p.onQueued))
 	if err != nil {
@@ -123,12 +129,21 @@ func (p *namePool) await(ctx context.Context) (*Grant, error) {
 	return p.awaitAll(ctx)
 }
 
+// errTurnTaken means that a guess could pass an earlier caller.
+var errTurnTaken = errors.New("mortise: earlier callers have found no name")
+
 // guess tries a random name that the roster does not list. It returns neither a grant nor an error if there is none.
 func (p *namePool) guess(ctx context.Context) (*Grant, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
+	var turn LockInfo
+	var wg sync.WaitGroup
+	wg.Go(func() { turn, _ = p.c.Describe(ctx, p.name+turnSuffix) })
 	unlisted := p.unlisted(ctx)
-	if len(unlisted) == 0 {
+	wg.Wait()
+	if len(turn.Holders) > 0 {
+		return nil, errTurnTaken
+	} else if len(unlisted) == 0 {
 		return nil, nil
 	}
 	return p.c.TryLock(ctx, unlisted[rand.N(len(unlisted))], p.opts...)

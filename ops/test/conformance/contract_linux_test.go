@@ -89,6 +89,7 @@ var contract = []scenario{
 	{"an empty or oversized set names the limit", strictOnly(setLimits)},
 	{"lock-any grants each free name once, and then waits", strictOnly(lockAnyFillsPool)},
 	{"lock-any serves callers in arrival order, together with another language", strictOnly(lockAnyKeepsOrder)},
+	{"lock-any does not pass callers that have found no name", strictOnly(lockAnyYieldsToTurn)},
 	{"lock-any takes a name that a plain lock releases", strictOnly(lockAnyBesidePlainLocks)},
 	{"lock-any leaves nothing on the other names", strictOnly(lockAnyLeavesNothing)},
 	{"lock-any passes a killed caller", strictOnly(lockAnyPassesKilledCaller)},

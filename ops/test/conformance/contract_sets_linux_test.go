@@ -3,10 +3,12 @@
 package conformance
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -146,9 +148,25 @@ func lockAnyKeepsOrder(t *trial) {
 	pools := slices.DeleteFunc(t.inUse(), func(name string) bool { return len(name) != len(names[1]+"#pool-")+16 })
 	t.require(len(pools) == 1, "the languages use the pools %q", pools)
 	for _, job := range jobs {
-		job.succeeds().do(opRelease).succeeds()
+		job.succeeds()
+		pause(second) // the job's work
+		job.do(opRelease).succeeds()
 	}
 	t.awaitInUse(names[0])
+}
+
+// lockAnyYieldsToTurn holds the turn itself, as an earlier caller would while it takes a name.
+func lockAnyYieldsToTurn(t *trial) {
+	c, names := t.open(request{}), t.set(4)
+	c.start(request{Op: opLockAny, Names: names}).succeeds()
+	hash := sha256.Sum256([]byte(strings.Join(names, "\n")))
+	turn := fmt.Sprintf("%s#pool-%x-turn", names[0], hash[:8])
+	release := t.rivalLocks(turn)
+	job := c.start(request{Op: opLockAny, Names: names})
+	t.awaitLock(turn, 1, 1)
+	release()
+	job.succeeds()
+	t.awaitFree(turn)
 }
 
 func lockAnyBesidePlainLocks(t *trial) {
