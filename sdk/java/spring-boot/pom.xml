@@ -140,6 +140,13 @@
       <version>${mybatis-spring.version}</version>
       <scope>test</scope>
     </dependency>
+    <!-- TestSpringFencedWrite needs the auto-configuration of a data source. -->
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-jdbc</artifactId>
+      <version>${spring-boot.version}</version>
+      <scope>test</scope>
+    </dependency>
     <!-- TestJavaGuide runs the tests of the guides with these. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
