@@ -21,7 +21,9 @@ async function inUse(client: Client, prefix: string): Promise<string[]> {
   return names;
 }
 
-const stopped = (signal: AbortSignal) => signal.aborted || once(signal, "abort");
+async function stopped(signal: AbortSignal): Promise<void> {
+  if (!signal.aborted) await once(signal, "abort");
+}
 
 test("a pool's name loses whole characters of a long first name", () => {
   assert.equal(poolName(["a", "b"]), "a#pool-7e18f737311b2dc3");
