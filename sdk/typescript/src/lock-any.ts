@@ -16,7 +16,9 @@ export const maxLockAnyNames = 1000;
 const rosterSuffix = "-busy";
 const turnSuffix = "-turn";
 /** How often a caller follows the roster, before it assumes that unlisted names are in use. */
-const guesses = 4;
+const guesses = 16;
+/** The age from which an unlisted hold is assumed to be that of another program. */
+const listingDelayMs = 1000;
 /** How long a shard that does not answer can keep a caller from the names of other shards. */
 const probeMs = 1000;
 
@@ -52,7 +54,7 @@ export class Pool {
     let permit: Grant | undefined;
     try {
       permit = await locker.lock(this.name, { mode: "counted", limit: names.length }, bounds);
-      const grant = await (bounds.waits ? this.wait() : this.tryFree(bounds));
+      const grant = await (bounds.waits ? this.wait() : this.tryFree(names, bounds));
       void this.occupy(names.indexOf(grant.name), permit, grant.hold.ended);
       return grant;
     } catch (e) {
@@ -66,51 +68,72 @@ export class Pool {
     }
   }
 
-  /** Finds a name for a caller that has a permit. Unless other programs use the names, a guess succeeds. */
+  /** Finds a name for a caller that has a permit. */
   private async wait(): Promise<Grant> {
-    for (let i = 0; i < guesses; i++) {
-      const grant = await this.guess(tryWithin(this.bounds, probeMs)).catch((e) => {
-        // The waits for permits can keep that quota full for ever.
-        if (e instanceof QuotaError && e.limitName?.endsWith("holds")) throw e;
-      });
-      if (grant) return grant;
-    }
+    const guessed = await this.guess();
+    if (guessed) return guessed;
     const turn = await this.locker.lock(this.name + turnSuffix, {}, this.bounds);
     try {
-      return await this.tryFree(tryWithin(this.bounds, 2 * probeMs)).catch(() => this.waitForAll());
+      const probe = tryWithin(this.bounds, 2 * probeMs);
+      return await this.tryFree(await this.unlisted(probe), probe).catch(() => this.waitForAll());
     } finally {
       void discard(turn);
     }
   }
 
-  /** Tries a random name that the roster does not list, if there is any. */
-  private async guess(bounds: Bounds): Promise<Grant | undefined> {
-    // A caller need not have the verb read.
-    const roster = await this.locker.describe(this.name + rosterSuffix, bounds).catch(() => undefined);
+  /** Tries random unlisted names. That succeeds unless other programs use the names, or earlier callers have none. */
+  private async guess(): Promise<Grant | undefined> {
+    let tried: string | undefined;
+    for (let i = 0; i < guesses && !this.busy?.reservation; i++) {
+      const bounds = tryWithin(this.bounds, probeMs);
+      const [unlisted, turn, previous] = await Promise.all([
+        this.unlisted(bounds),
+        this.describe(this.name + turnSuffix, bounds),
+        tried ? this.describe(tried, bounds) : undefined, // the response to a try lacks the age of the hold
+      ]);
+      if (turn?.holders.length || previous?.holders.some((holder) => holder.heldForMs > listingDelayMs)) break;
+      tried = unlisted[Math.floor(Math.random() * unlisted.length)];
+      try {
+        if (tried) return await this.tryName(tried, bounds);
+      } catch (e) {
+        // The waits for permits can keep that quota full for ever.
+        if (e instanceof QuotaError && e.limitName?.endsWith("holds")) throw e;
+      }
+    }
+    return undefined;
+  }
+
+  /** Returns undefined after any error, because a caller need not have the verb read. */
+  private describe(name: string, bounds: Bounds): Promise<LockInfo | undefined> {
+    return this.locker.describe(name, bounds).catch(() => undefined);
+  }
+
+  /** Returns the names that the roster does not list. */
+  private async unlisted(bounds: Bounds): Promise<string[]> {
+    const roster = await this.describe(this.name + rosterSuffix, bounds);
     const listed = new Set(roster?.holders.map((holder) => holder.value));
-    const [index] = shuffled(this.names.length, (i) => !listed.has(String(i)));
-    return index === undefined ? undefined : this.tryName(index, bounds);
+    return this.names.filter((_, index) => !listed.has(String(index)));
   }
 
   /** Tries the names that are not known to be in use, one at a time, since a surplus grant could fail other tries. */
-  private async tryFree(bounds: Bounds): Promise<Grant> {
+  private async tryFree(names: string[], bounds: Bounds): Promise<Grant> {
     const probe = tryWithin(bounds, probeMs);
-    const describe = (name: string) => this.locker.describe(name, probe).then(isFree, () => undefined);
-    const free = await Promise.all(this.names.map(describe));
-    const order = [true, undefined].flatMap((state) => shuffled(free.length, (i) => free[i] === state));
+    const states = await Promise.all(names.map((name) => this.describe(name, probe)));
+    const free = states.map((state) => state && isFree(state));
+    const order = [true, undefined].flatMap((known) => shuffled(names.length, (i) => free[i] === known));
     for (const index of order) {
       try {
-        return await this.tryName(index, bounds);
+        return await this.tryName(names[index], bounds);
       } catch (e) {
         if (!(e instanceof HeldError)) throw e;
       }
     }
-    return this.tryName(0, bounds); // its error describes a holder
+    return this.tryName(this.names[0], bounds); // its error describes a holder
   }
 
-  private async tryName(index: number, bounds: Bounds): Promise<Grant> {
+  private async tryName(name: string, bounds: Bounds): Promise<Grant> {
     try {
-      return await this.locker.lock(this.names[index], this.options, bounds);
+      return await this.locker.lock(name, this.options, bounds);
     } catch (e) {
       if (e instanceof HeldError) this.busy = e;
       throw e;

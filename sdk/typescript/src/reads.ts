@@ -17,7 +17,7 @@ export interface Reservation {
   handle: string;
   client: string;
   remainingMs: number;
-  /** The value with which it was made, or "". */
+  /** The value with which it was made, or "". It is always "" in a ListedLock. */
   value: string;
 }
 

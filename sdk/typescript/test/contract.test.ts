@@ -337,6 +337,16 @@ simulatedTest("lockAny fails at a full quota of holds, and gives up its permit",
   assert.equal(held.size, 0);
 });
 
+simulatedTest("lockAny stops guessing at a name that another program has held for long", async (s) => {
+  const { held, serve } = start(s);
+  held.add("a");
+  const holders = [{ holder: "rival", held_for_ms: 5000 }];
+  s.serve = (r) => (r.method === "Describe" && r.body.name === "a" ? r.respond({ holders }) : serve(r));
+  await assertTimesOut(s, s.client.lockAny(["a"], { timeoutMs: 1000 }), /HeldError: none of the 1 names is free/);
+  const tries = sent(s, "Acquire").filter(({ body }) => body.name === "a" && !body.poll);
+  assert.equal(tries.length, 2); // one guess, and the end of the probe
+});
+
 simulatedTest("the grants of lockAll read the clock, and their scope outlasts close", async (s) => {
   const { held } = start(s);
   const lost = await settle(s, s.client.lockAll(["c", "d"]));
