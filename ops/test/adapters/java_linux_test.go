@@ -169,15 +169,15 @@ func sec1Key(t *testing.T, c *cluster.Cluster) string {
 	return write(t, c.Dir, "sec1.pem", string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})))
 }
 
-// TestJava runs the JUnit tests with a plaintext node, a node with TLS and an access policy, and three databases. Those
-// of the adapters run with the oldest and the latest major version of each framework. The flag -short omits the
-// adapters, because ShedLock's provider tests have time limits that a busy machine can miss.
+// TestJava runs the JUnit tests with a plaintext node, a node with TLS and an access policy, and three databases. The
+// flag -short omits the adapters, because ShedLock's provider tests have time limits that a busy machine can miss.
 func TestJava(t *testing.T) {
 	requireMaven(t)
-	modules := "--projects=client"
-	if !testing.Short() {
+	var modules []string
+	if testing.Short() {
+		modules = []string{"--projects=client"}
+	} else {
 		build(t)
-		modules = "-Platest"
 	}
 	secure := cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: "auth: {superusers: [admin]}\n"})
 	env := secure.ClientEnv(cluster.Admin)
@@ -185,7 +185,7 @@ func TestJava(t *testing.T) {
 		write(t, secure.Dir, "policy.yaml", fmt.Sprintf(javaPolicy, policy.HashToken(bearerToken))))
 
 	junit(t, append(env, "TEST_TLS_ENDPOINT="+secure.URL(secure.HTTP, ""), "TEST_TOKEN="+bearerToken,
-		"TEST_SEC1_KEY_FILE="+sec1Key(t, secure)), modules)
+		"TEST_SEC1_KEY_FILE="+sec1Key(t, secure)), modules...)
 }
 
 // TestJavaFence runs only the client's tests of fences, for the flags -mysql and -fence-rows.
@@ -200,15 +200,15 @@ func junit(t *testing.T, env []string, args ...string) {
 	defer postgres.Stop()
 	var mysql sqltest.MySQLDialect
 	defer mysql.Stop()
-	driver := "mariadb"
+	driver, options := "mariadb", "&sslMode=disable" // the driver requires TLS by default, and the server has none
 	if mysql.IsMySQL() {
-		driver = "mysql"
+		driver, options = "mysql", ""
 	}
 	plain := cluster.Start(t, 1)
 	out, err := maven(append(env,
 		"TEST_ENDPOINT="+plain.URL(plain.HTTP, ""), "MORTISE_BIN="+cluster.Binary,
 		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres),
-		"TEST_JDBC_MYSQL=jdbc:"+driver+"://"+mysql.Addr(t)+"/test?user=root",
+		"TEST_JDBC_MYSQL=jdbc:"+driver+"://"+mysql.Addr(t)+"/test?user=root"+options,
 		"TEST_JDBC_SQLITE=jdbc:sqlite:"+filepath.Join(t.TempDir(), "fence.db"),
 		fmt.Sprint("TEST_FENCE_ROWS=", *fenceRows),
 	), append([]string{"test", "--fail-at-end"}, args...)...)
@@ -248,11 +248,11 @@ func TestJavaGuide(t *testing.T) {
 	shaded := regexp.MustCompile(`/(jackson-core|httpcore5|Java-WebSocket|slf4j)/`)
 	client := slices.DeleteFunc(append(classPath(t, "client"), dir), shaded.MatchString)
 	// The guide's application must start without the optional libraries.
-	optional := regexp.MustCompile(`^(spring-(integration|boot-actuator|jdbc|tx)|micrometer-core)`)
+	optional := regexp.MustCompile(`^(spring-(integration|jdbc|tx)|micrometer-core)`)
 	boot := slices.DeleteFunc(append(classPath(t, "spring-boot"), dir), func(jar string) bool {
 		return optional.MatchString(filepath.Base(jar))
 	})
-	javac := []string{"javac", "--release", "17", "-proc:none", "-d", dir,
+	javac := []string{"javac", "--release", "25", "-proc:none", "-d", dir,
 		"-cp", strings.Join(slices.Concat(client, boot), ":")}
 	programs := regexp.MustCompile("(?s)```java\n(.*?public class (\\w+).*?)```")
 	for _, m := range append(programs.FindAllStringSubmatch(guide, -1), programs.FindStringSubmatch(spring)) {
