@@ -2,6 +2,7 @@
 //
 //   - TestContract runs one table of scenarios against the public API of every SDK; see docs/reference/sdks.md.
 //   - TestRedisOutage is one of those scenarios, for the gate.
+//   - TestMixedGroup shares partitions among the workers of all SDKs.
 //   - TestFastCapacity requires that a client refuses more fast locks than it can renew, and keeps the fast locks that
 //     it has.
 //   - TestForcedReleaseIsNoticed requires that a client learns of a forced release long before its next renewal.
