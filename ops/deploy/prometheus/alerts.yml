@@ -1,5 +1,5 @@
 # Alerting rules for Mortise. They report symptoms, and leave the causes to mortise cluster diagnose. Each alert is
-# listed in docs/operate/on-call.md, and fires on a real fault in ops/test/e2e. The rules need scrape and evaluation
+# listed in docs/operate/runbook.md, and fires on a real fault in ops/test/e2e. The rules need scrape and evaluation
 # intervals of at most a minute, and follow these conventions:
 #
 # - Servers add the label mortise_cluster, so jobs may have any name and any number of clusters. Aggregations also keep
@@ -23,7 +23,7 @@ groups:
             {{ with printf "mortise_cluster_info{mortise_cluster=%q}" $labels.mortise_cluster
             | printf "%[1]s or on () last_over_time(%[1]s[1d])" | query }}{{ . | first | label "cluster_name" }}{{ end }}
           summary: Shards have no leader or no quorum.
-          runbook_url: &url '{{ or $externalLabels.console_url "http://127.0.0.1:7421" }}/ui/docs/operate/on-call.md'
+          runbook_url: &url '{{ or $externalLabels.console_url "http://127.0.0.1:7421" }}/ui/docs/operate/runbook.md'
       - alert: MortiseNoFaultTolerance
         expr: max by (cluster, namespace, job, mortise_cluster) (mortise_cluster_shards_at_risk) > 0
         for: 5m

@@ -30,7 +30,7 @@ tests:
             exp_annotations:
               cluster_name: prod
               summary: Shards have no leader or no quorum.
-              runbook_url: http://127.0.0.1:7421/ui/docs/operate/on-call.md
+              runbook_url: http://127.0.0.1:7421/ui/docs/operate/runbook.md
   - name: a node restarts, and later five nodes are scaled down to three
     interval: 1m
     input_series:
@@ -45,7 +45,7 @@ tests:
             exp_annotations:
               cluster_name: ""
               summary: One more failure would stop some shards.
-              runbook_url: http://127.0.0.1:7421/ui/docs/operate/on-call.md
+              runbook_url: http://127.0.0.1:7421/ui/docs/operate/runbook.md
   - name: a node that is cut off does not page
     interval: 1m
     input_series:

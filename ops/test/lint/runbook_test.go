@@ -72,7 +72,7 @@ func TestFindingsComeFromFaults(t *testing.T) {
 
 // TestAlerts checks that there are few alerts, and that each is documented and fires on a real fault.
 func TestAlerts(t *testing.T) {
-	const maxAlerts, page = 15, "docs/operate/on-call.md"
+	const maxAlerts, page = 15, "docs/operate/runbook.md"
 	var rules struct {
 		Groups []struct {
 			Rules []struct {

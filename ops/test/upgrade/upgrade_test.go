@@ -111,7 +111,7 @@ func (c *rollingUpgrade) check() {
 	c.clients.check()
 }
 
-// roll restarts the servers one at a time with the binary, as docs/operate/upgrades.md describes.
+// roll restarts the servers one at a time with the binary, as docs/operate/operations.md describes.
 func (c *rollingUpgrade) roll(binary string, servers ...*cluster.Server) {
 	c.T.Helper()
 	for _, s := range servers {

@@ -27,16 +27,16 @@ import (
 var guides = map[string][]string{
 	"cluster": {
 		"docs/operate/deployment.md", "docs/operate/operations.md", "docs/operate/access.md",
-		"docs/operate/quotas.md", "docs/use/teams.md", "docs/use/tiers.md", "docs/operate/upgrades.md",
+		"docs/operate/quotas.md", "docs/use/teams.md", "docs/use/tiers.md",
 	},
 	"regions": {"docs/operate/regions.md"},
-	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two. The incident tests
-	// fill in the runbook's placeholders, and TestTutorial and TestRegionFailoverGuide run the next two.
-	// TestReservationGuide in ops/test/conformance runs the next, and TestGuideFirstClusterAndIncident the last.
+	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two.
+	// TestGuideFirstClusterAndIncident runs the runbook's first block, and the incident tests its other blocks.
+	// TestTutorial and TestRegionFailoverGuide run the next two, and TestReservationGuide in ops/test/conformance the
+	// last.
 	"": {
 		"README.md", "docs/use/http-api.md", "docs/use/cli.md", "docs/use/fencing.md", "docs/operate/kubernetes.md",
 		"docs/operate/runbook.md", "docs/tutorial.md", "docs/use/region-failover.md", "docs/use/reservations.md",
-		"docs/operate/on-call.md",
 	},
 }
 

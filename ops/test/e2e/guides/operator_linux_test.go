@@ -63,7 +63,7 @@ rm holding; wait $application
 `
 )
 
-// TestGuideFirstClusterAndIncident does what a new admin would with the deployment guide and the on-call page: install
+// TestGuideFirstClusterAndIncident does what a new admin would with the deployment guide and the runbook: install
 // and monitor a cluster, lose a host, and replace it. It then replaces the other two hosts. An application that is
 // configured as in the guide must keep its lock throughout.
 func TestGuideFirstClusterAndIncident(t *testing.T) {
@@ -78,7 +78,7 @@ func TestGuideFirstClusterAndIncident(t *testing.T) {
 	serveDNS(t, loopback.Replace("10.0.0.53"), filepath.Join(dir, "records"))
 	for name, text := range map[string][]byte{
 		"alerts.yml": e2e.Must(os.ReadFile(e2e.Repository + "/ops/deploy/prometheus/alerts.yml"))(t),
-		"on-call.sh": []byte(codeBlocks(t, "docs/operate/on-call.md", "sh")[0].text),
+		"on-call.sh": []byte(codeBlocks(t, "docs/operate/runbook.md", "sh")[0].text),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), text, 0o600); err != nil {
 			t.Fatal(err)
