@@ -10,6 +10,7 @@ import io.github.mortiselock.LockOptions;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.Reservation;
+import io.github.mortiselock.Share;
 import io.github.mortiselock.Tier;
 import io.github.mortiselock.core.Json;
 import java.io.BufferedReader;
@@ -41,7 +42,8 @@ public final class ContractDriver {
             "ReservationEndedException", "ended",
             "DeniedException", "denied",
             "QuotaException", "quota",
-            "CancellationException", "cancelled");
+            "CancellationException", "cancelled",
+            "InterruptedException", "cancelled");
 
     private final Json request;
     private final String op;
@@ -50,7 +52,8 @@ public final class ContractDriver {
     private final Map<String, Object> result = new HashMap<>(Map.of("outcome", "ok"));
     private volatile MortiseClient client;
     private volatile CompletableFuture<Grant> future;
-    private volatile Thread reserver;
+    private volatile Thread interruptible;
+    private final CompletableFuture<Share> share = new CompletableFuture<>();
     private volatile Grant grant;
     private volatile Grants grants;
     private volatile LockInfo state; // the latest of a watch
@@ -157,9 +160,19 @@ public final class ContractDriver {
                 grants = on.client.lockAll(request.strings("names"), options());
                 result.put("tokens", request.strings("names").stream().map(n -> grants.get(n).token()).toList());
             }
+            case "lock_any" -> {
+                interruptible = Thread.currentThread();
+                grant = on.client.lockAny(request.strings("names"), options());
+                result.put("name", grant.name());
+                result.put("token", grant.token());
+            }
+            case "share" -> {
+                share.complete(on.client.share(name, (int) request.number("partitions"), options(), this::work));
+                share.join().await();
+            }
             case "scope" -> on.client.withLock(name, options(), this::body);
             case "reserve" -> {
-                reserver = Thread.currentThread();
+                interruptible = Thread.currentThread();
                 result.put("handle", on.client.reserve(name, duration("duration_ms"), options()));
                 if (Thread.interrupted() != request.bool("cancellable")) {
                     throw new IllegalStateException("reserve has changed the interrupt status");
@@ -209,8 +222,10 @@ public final class ContractDriver {
                 System.gc();
             }
             case "cancel" -> {
-                if (on.reserver != null) {
-                    on.reserver.interrupt();
+                if (on.op.equals("share")) {
+                    on.share.join().close();
+                } else if (on.interruptible != null) {
+                    on.interruptible.interrupt();
                 } else {
                     on.future.cancel(true);
                 }
@@ -268,6 +283,17 @@ public final class ContractDriver {
             }
         }));
         election.join().await();
+    }
+
+    private void work(int partition, Grant held) throws InterruptedException {
+        emit(Map.of("work", Map.of("partition", partition, "token", held.token(), "running", true)));
+        try {
+            Thread.sleep(NO_LIMIT);
+        } catch (InterruptedException e) {
+            Thread.sleep(duration("duration_ms"));
+        } finally {
+            emit(Map.of("work", Map.of("partition", partition, "token", held.token(), "running", false)));
+        }
     }
 
     private Void body(Grant held) {

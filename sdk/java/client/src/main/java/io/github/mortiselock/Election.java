@@ -37,15 +37,16 @@ public final class Election implements AutoCloseable {
         void lead(Grant term) throws Exception;
     }
 
-    private static final Duration STEP_DOWN_GRACE = Duration.ofSeconds(10);
-    private static final long RETRY_MILLIS = 1000;
+    static final Duration STEP_DOWN_GRACE = Duration.ofSeconds(10);
+    static final long RETRY_MILLIS = 1000;
 
+    final CompletableFuture<Void> stopped = new CompletableFuture<>();
     private final MortiseClient client;
     private final String name;
     private final LockOptions options;
     private final Leader leader;
     private final Thread thread;
-    private final CompletableFuture<Void> stopped = new CompletableFuture<>();
+    private final boolean oneTerm; // it is a task of a share
     private final ReentrantLock lock = new ReentrantLock(); // keeps an interrupt within its term
     private volatile Grant term;
     private volatile boolean closed;
@@ -54,8 +55,9 @@ public final class Election implements AutoCloseable {
     private volatile boolean resigned; // from this term
     private Grant unreleased; // belongs to the thread
 
-    private Election(MortiseClient client, String name, LockOptions options, Leader leader) {
+    private Election(MortiseClient client, String name, LockOptions options, Leader leader, boolean oneTerm) {
         this.client = client;
+        this.oneTerm = oneTerm;
         this.name = name;
         this.options = options;
         this.leader = Objects.requireNonNull(leader, "leader");
@@ -63,10 +65,16 @@ public final class Election implements AutoCloseable {
     }
 
     static Election start(MortiseClient client, String name, LockOptions options, Leader leader) {
-        Arguments.require(options.mode() == Mode.EXCLUSIVE && options.tier() == Tier.STRICT,
-                "an election's lock must be exclusive and strict", options.mode() + " and " + options.tier());
-        Election election = new Election(client, name, options, leader);
+        options.requireExclusiveStrict("an election's lock");
+        Election election = new Election(client, name, options, leader, false);
         client.elections.add(election);
+        election.thread.start();
+        return election;
+    }
+
+    /** Tries the lock once, and leads for that term. The caller must end the election when the client closes. */
+    static Election startOneTerm(MortiseClient client, String name, LockOptions options, Leader leader) {
+        Election election = new Election(client, name, options.withTimeout(Duration.ZERO), leader, true);
         election.thread.start();
         return election;
     }
@@ -83,6 +91,9 @@ public final class Election implements AutoCloseable {
             while (!closed) {
                 if (!runTerm()) {
                     Thread.sleep(RETRY_MILLIS); // a leader that fails at once must not spin
+                }
+                if (oneTerm) {
+                    break;
                 }
             }
         } catch (InterruptedException e) {
@@ -102,6 +113,8 @@ public final class Election implements AutoCloseable {
         } catch (MortiseException e) {
             if (!mayPass(e)) {
                 throw e;
+            } else if (oneTerm && (e instanceof LockHeldException || e instanceof UnavailableException)) {
+                return true;
             }
             Faults.log(Level.WARNING, "campaigning again for " + name + ": " + e.getMessage(), null);
             return false;
@@ -112,7 +125,7 @@ public final class Election implements AutoCloseable {
         return told;
     }
 
-    private static boolean mayPass(MortiseException e) {
+    static boolean mayPass(MortiseException e) {
         boolean noToken = e instanceof DeniedException && e.reason().isEmpty(); // the token's supplier has failed
         return noToken || e instanceof UnavailableException || e instanceof QuotaException
                 || e instanceof LockHeldException;
@@ -151,7 +164,7 @@ public final class Election implements AutoCloseable {
 
     private void lead(Grant grant, int started) {
         try (Grant.Subscription subscription = grant.whenLost(cause -> stepDown(grant, started))) {
-            Faults.log(Level.INFO, "leading " + name + " with token " + grant.token(), null);
+            Faults.log(oneTerm ? Level.DEBUG : Level.INFO, "leading " + name + " with token " + grant.token(), null);
             if (grant.period() == started && !closed) {
                 Grant.use(List.of(grant));
                 leader.lead(grant);

@@ -8,7 +8,10 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HexFormat;
+import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.locks.ReentrantLock;
 import javax.sql.DataSource;
@@ -87,17 +90,34 @@ public final class Fence {
      *     transaction
      */
     public <T> T transaction(DataSource source, Grant grant, Work<T> work) throws SQLException {
-        checkGrant(grant);
+        return transaction(source, List.of(grant), grant::check, work);
+    }
+
+    /**
+     * Is like {@link #transaction(DataSource, Grant, Work)} for the result of {@link MortiseClient#lockAll}. It checks
+     * the names in byte order, so that two transactions cannot deadlock on the fence's rows, and rolls back if any of
+     * the grants ends.
+     */
+    public <T> T transaction(DataSource source, Grants grants, Work<T> work) throws SQLException {
+        return transaction(source, grants.all(), grants::check, work);
+    }
+
+    private <T> T transaction(DataSource source, List<Grant> grants, Runnable checkValid, Work<T> work)
+            throws SQLException {
+        grants.forEach(Fence::checkGrant);
+        checkValid.run();
         Connection connection = borrow(source);
-        try (Transaction transaction = new Transaction(connection);
-                Grant.Subscription subscription = grant.whenLost(transaction::abort)) {
+        try (Transaction transaction = new Transaction(connection)) {
+            transaction.abortAtLoss(grants);
             connection.setAutoCommit(false);
             T result;
             try {
-                transaction.timeouts.limitClient(grant.remaining());
-                lockAndCheck(connection, grant, false);
+                transaction.timeouts.limitClient(leaseLeft(grants));
+                for (Grant grant : grants) {
+                    lockAndCheck(connection, grant, false);
+                }
                 // The check may have had to wait until the previous holder's transaction timed out.
-                transaction.timeouts.limitStatements(grant.remaining());
+                transaction.timeouts.limitStatements(leaseLeft(grants));
                 transaction.setMarker();
                 result = work.run(connection);
                 if (!transaction.hasMarker()) {
@@ -105,15 +125,19 @@ public final class Fence {
                             + "fenced; do not commit, roll back, run DDL or continue after an error in it");
                 }
             } catch (SQLException e) {
-                transaction.checkLoss(grant, e);
+                transaction.checkLoss(checkValid, e);
                 throw e;
             }
             transaction.disarm(); // interrupting the commit would leave its outcome unknown
-            grant.check();
+            checkValid.run();
             connection.commit();
             transaction.committed = true;
             return result;
         }
+    }
+
+    private static Duration leaseLeft(List<Grant> grants) {
+        return grants.stream().map(Grant::remaining).min(Duration::compareTo).orElseThrow();
     }
 
     /** Returns a connection without a transaction. JDBC can rule one out only in auto-commit mode. */
@@ -153,6 +177,20 @@ public final class Fence {
     public void check(Connection connection, Grant grant) throws SQLException {
         lockAndCheck(connection, grant, true);
         refreshCaches();
+    }
+
+    /** Is like {@link #check(Connection, Grant)} for each name of {@link MortiseClient#lockAll}, in byte order. */
+    public void check(Connection connection, Grants grants) throws SQLException {
+        joinAll(connection, grants);
+        refreshCaches();
+    }
+
+    void joinAll(Connection connection, Grants grants) throws SQLException {
+        grants.check();
+        for (Grant grant : grants.all()) {
+            lockAndCheck(connection, grant, true);
+        }
+        grants.check(); // the wait for a later row may have outlasted an earlier grant
     }
 
     private static void refreshCaches() {
@@ -275,6 +313,7 @@ public final class Fence {
         boolean committed;
         private final Connection connection;
         private final ReentrantLock lock = new ReentrantLock();
+        private final List<Grant.Subscription> subscriptions = new ArrayList<>();
         private boolean armed = true;
         private volatile LockLostException abortedFor;
 
@@ -309,11 +348,15 @@ public final class Fence {
             }
         }
 
-        /** Unlocks the fence's row, even if the work keeps running. */
-        void abort(LockLostException cause) {
+        void abortAtLoss(List<Grant> grants) {
+            grants.forEach(grant -> subscriptions.add(grant.whenLost(this::abort)));
+        }
+
+        /** Unlocks the fence's rows, even if the work keeps running. */
+        private void abort(LockLostException cause) {
             lock.lock();
             try {
-                if (armed) {
+                if (armed && abortedFor == null) {
                     abortedFor = cause;
                     discard();
                 }
@@ -323,9 +366,9 @@ public final class Fence {
         }
 
         /** Throws the loss that explains a failure, if there is one. The grant may have resumed since. */
-        void checkLoss(Grant grant, SQLException symptom) {
+        void checkLoss(Runnable checkValid, SQLException symptom) {
             try {
-                grant.check();
+                checkValid.run();
                 if (abortedFor != null) {
                     throw abortedFor;
                 }
@@ -366,6 +409,7 @@ public final class Fence {
             } catch (SQLException e) {
                 Faults.log(Level.DEBUG, "cannot close the connection of a fenced transaction", e);
             }
+            subscriptions.forEach(Grant.Subscription::close);
         }
     }
 }

@@ -1,11 +1,6 @@
 package io.github.mortiselock;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import io.github.mortiselock.core.Core;
 import java.time.Duration;
-import java.util.Arrays;
-import java.util.Collection;
 import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -23,47 +18,15 @@ import java.util.function.Consumer;
  * stays invalid after a suspension; only the grants from {@link #get} resume.
  */
 public final class Grants implements AutoCloseable {
-    /** String's own order compares UTF-16, which sorts some characters differently from the other SDKs. */
-    private static final Comparator<String> UTF8_ORDER =
-            Comparator.comparing(name -> name.getBytes(UTF_8), Arrays::compareUnsigned);
+    private final Map<String, Grant> byName = new LinkedHashMap<>(); // does not change
 
-    private final Map<String, Grant> byName = new LinkedHashMap<>(); // does not change after acquire
-
-    private Grants() {}
-
-    static Grants acquire(MortiseClient client, Collection<String> names, LockOptions options)
-            throws InterruptedException {
-        Arguments.require(!names.isEmpty(), "names must not be empty", names);
-        Arguments.require(options.mode() == Mode.EXCLUSIVE, "the locks must be exclusive", options.mode());
-        names.forEach(name -> Arguments.text("name", name));
-        Grants grants = new Grants();
-        try {
-            grants.lockInOrder(client, names.stream().distinct().sorted(UTF8_ORDER).toList(), options);
-            grants.check();
-            Grant.group(grants.byName.values());
-            Grant.use(grants.byName.values());
-            return grants;
-        } catch (InterruptedException | RuntimeException | Error e) {
-            // No work has run, so a loss does not extend to the other locks. To wait could exceed the caller's limit.
-            grants.byName.values().forEach(Grant::releaseAsync);
-            throw e;
-        }
+    Grants(List<Grant> grants) {
+        grants.forEach(grant -> byName.put(grant.name(), grant));
     }
 
-    private void lockInOrder(MortiseClient client, List<String> names, LockOptions options)
-            throws InterruptedException {
-        long start = System.nanoTime();
-        long timeout = options.timeoutOr(Core.FOREVER);
-        CompletableFuture<LockLostException> firstLoss = new CompletableFuture<>();
-        for (String name : names) {
-            // A limit that has passed must not become zero, which allows a whole request timeout.
-            long left = timeout == 0 ? 0 : Math.max(timeout - (System.nanoTime() - start), 1);
-            CallFuture<Grant> next = client.acquire(name, options.withTimeout(Duration.ofNanos(left)), left, false);
-            firstLoss.thenAccept(next::completeExceptionally);
-            Grant grant = MortiseClient.awaitGrant(next);
-            byName.put(name, grant);
-            grant.whenLost(firstLoss::complete);
-        }
+    /** Returns the grants in the byte order of their names. */
+    List<Grant> all() {
+        return List.copyOf(byName.values());
     }
 
     /**
@@ -96,7 +59,7 @@ public final class Grants implements AutoCloseable {
         boolean uninterrupted = isValid();
         byName.values().forEach(Grant::check);
         if (!uninterrupted) {
-            throw new LockLostException("one of the locks " + byName.keySet() + " was suspended", LossReason.SUSPENDED);
+            throw new LockLostException("one of the " + byName.size() + " locks was suspended", LossReason.SUSPENDED);
         }
     }
 

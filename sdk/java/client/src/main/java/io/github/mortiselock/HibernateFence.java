@@ -2,10 +2,16 @@ package io.github.mortiselock;
 
 import jakarta.persistence.EntityManager;
 import java.sql.Connection;
+import java.sql.SQLException;
 import org.hibernate.Session;
 
 /** The fence check for an application that uses Hibernate 7 without Spring's transactions. */
 public final class HibernateFence {
+    /** Hibernate's own interface could not be loaded before the test for Hibernate. */
+    private interface Check {
+        void run(Connection connection) throws SQLException;
+    }
+
     private HibernateFence() {}
 
     /**
@@ -17,11 +23,20 @@ public final class HibernateFence {
      * @throws IllegalStateException if the entity manager has no transaction
      */
     public static void check(Fence fence, EntityManager manager, Grant grant) {
+        check(manager, connection -> fence.lockAndCheck(connection, grant, true));
+    }
+
+    /** Is like {@link #check(Fence, EntityManager, Grant)}, but calls {@link Fence#check(Connection, Grants)}. */
+    public static void check(Fence fence, EntityManager manager, Grants grants) {
+        check(manager, connection -> fence.joinAll(connection, grants));
+    }
+
+    private static void check(EntityManager manager, Check check) {
         if (!(Frameworks.HIBERNATE && manager.getDelegate() instanceof Session session
                 && session.isJoinedToTransaction())) {
             throw new IllegalStateException("a fence needs an entity manager of Hibernate 7 in a transaction");
         }
-        session.doWork(connection -> fence.lockAndCheck(connection, grant, true));
+        session.doWork(check::run);
         HibernateEntities.refresh(manager);
     }
 }

@@ -108,8 +108,7 @@ public final class LockOptions {
      * every write is {@linkplain Fence fenced}. It needs an exclusive, strict lock with a maximum suspension.
      */
     public LockOptions withContinueFenced() {
-        Arguments.require(mode == Mode.EXCLUSIVE && tier() == Tier.STRICT,
-                "a fenced lock must be exclusive and strict", mode + " and " + tier());
+        requireExclusiveStrict("a fenced lock");
         return new LockOptions(mode, fields, timeout, maxHold, maxSuspend, true);
     }
 
@@ -132,6 +131,15 @@ public final class LockOptions {
     /** Attaches up to 1,024 bytes of text to the hold, such as the holder's address. Other clients can read it. */
     public LockOptions withValue(String value) {
         return with("value", Arguments.text("value", value));
+    }
+
+    LockOptions withMaxSuspendOf(LockOptions other) {
+        return new LockOptions(mode, fields, timeout, maxHold, other.maxSuspend, continueFenced);
+    }
+
+    void requireExclusiveStrict(String subject) {
+        Arguments.require(mode == Mode.EXCLUSIVE && tier() == Tier.STRICT,
+                subject + " must be exclusive and strict", mode + " and " + tier());
     }
 
     LockOptions reserving(Duration duration, long key) {

@@ -30,9 +30,9 @@ import java.util.function.Function;
  * threads. Futures complete on threads of the client, which may be blocked.
  *
  * <p>A <em>scope</em> is work that the client knows to run under a lock: that of {@link #withLock},
- * {@link #withLockAsync} or {@link #campaign}. Locks are not reentrant, so an acquire that would wait for a scope of
- * its own thread fails with an {@link InvalidRequestException}. If the thread got the grant from {@link #lock}, it may
- * have passed it to another thread, so the acquire logs a warning and waits.
+ * {@link #withLockAsync}, {@link #campaign} or {@link #share}. Locks are not reentrant, so an acquire that would wait
+ * for a scope of its own thread fails with an {@link InvalidRequestException}. If the thread got the grant from
+ * {@link #lock}, it may have passed it to another thread, so the acquire logs a warning and waits.
  */
 public final class MortiseClient implements AutoCloseable {
     /** The work of {@link #withLock}, which returns a T or throws an E. */
@@ -45,6 +45,7 @@ public final class MortiseClient implements AutoCloseable {
     private static final long WATCH_WAIT_MILLIS = 10_000;
 
     final Set<Election> elections = ConcurrentHashMap.newKeySet();
+    final Set<Share> shares = ConcurrentHashMap.newKeySet();
     final Engine engine;
     private final Owners owners;
     private final long requestTimeout;
@@ -105,7 +106,7 @@ public final class MortiseClient implements AutoCloseable {
         return awaitGrant(acquire(name, options, Core.FOREVER, false));
     }
 
-    private static Grant handOver(Grant grant) {
+    static Grant handOver(Grant grant) {
         MortiseException error = grant.handOver();
         if (error != null) {
             throw error;
@@ -183,17 +184,56 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     /**
-     * Acquires exclusive locks on all names, or on none. It takes them one at a time in the order of their UTF-8 bytes,
-     * as every SDK does, so concurrent calls cannot deadlock each other. Other clients see the first locks held while
-     * it waits for the rest. After a failure it frees them, without a minimum hold or a lock-delay.
+     * Acquires exclusive locks on all names, or on none. Free names cost a few round trips together. It waits for one
+     * name at a time in the order of their UTF-8 bytes, as every SDK does, so concurrent calls neither deadlock nor
+     * starve. Other clients see the first locks held while it waits for the rest. After a failure it frees them,
+     * without a minimum hold or a lock-delay.
      *
-     * @param names at least one name. A repeated name is locked once.
+     * @param names 1 to 100,000 distinct names. A repeated name is locked once.
      * @param options the options of each acquire, which must be exclusive. The timeout limits the whole call.
      * @throws LockLostException if one of the first locks was lost or suspended during the call
      */
     public Grants lockAll(Collection<String> names, LockOptions options) throws InterruptedException {
         checkInterrupt();
-        return Grants.acquire(this, names, options);
+        return new LockAll(this, names, options).lock();
+    }
+
+    /** Acquires one of several locks, as {@link #lockAny(Collection, LockOptions)} does. It waits without limit. */
+    public Grant lockAny(Collection<String> names) throws InterruptedException {
+        return lockAny(names, LockOptions.exclusive());
+    }
+
+    /**
+     * Acquires one of the names as {@link #lock(String, LockOptions)} does, and {@link Grant#name} tells which. Callers
+     * with equal sets of names are served in arrival order, in any SDK. They coordinate through three further locks,
+     * whose names begin with the first name in byte order. A grant that the call does not return leaves no minimum hold
+     * and no lock-delay.
+     *
+     * @param names 1 to 1,000 distinct names
+     * @param options exclusive and strict. The timeout limits the whole call.
+     * @throws QuotaException if a quota of holds is full
+     */
+    public Grant lockAny(Collection<String> names, LockOptions options) throws InterruptedException {
+        checkInterrupt();
+        LockAny call = new LockAny(this, Pool.of(names), options, new TimeLimit(limitOf(options)));
+        return call.lock(options.timeoutOr(Core.FOREVER) > 0);
+    }
+
+    /** Acquires one of several locks if one is free, as {@link #tryLockAny(Collection, LockOptions)} does. */
+    public Optional<Grant> tryLockAny(Collection<String> names) throws InterruptedException {
+        return tryLockAny(names, LockOptions.exclusive());
+    }
+
+    /**
+     * Is like {@link #lockAny(Collection, LockOptions)}, but by default does not wait. The result is empty if no name
+     * is free, or if earlier callers are about to take the free names.
+     */
+    public Optional<Grant> tryLockAny(Collection<String> names, LockOptions options) throws InterruptedException {
+        try {
+            return Optional.of(lockAny(names, options.withTimeout(Duration.ofNanos(options.timeoutOr(0)))));
+        } catch (LockHeldException e) {
+            return Optional.empty();
+        }
     }
 
     /** Acquires an exclusive lock, as {@link #lockAsync(String, LockOptions)} does. */
@@ -411,6 +451,25 @@ public final class MortiseClient implements AutoCloseable {
         return Election.start(this, name, options, leader);
     }
 
+    /** Joins a group of workers, as {@link #share(String, int, LockOptions, Share.Worker)} does. */
+    public Share share(String group, int partitions, Share.Worker worker) {
+        return share(group, partitions, LockOptions.exclusive(), worker);
+    }
+
+    /**
+     * Joins a group of workers, in any SDK, and returns at once. The worker runs for this member's share of the
+     * partitions. The shares differ by at most one, and a join or an exit moves only the share of that member. At most
+     * 1,000 members get a share. The client needs the verbs acquire and read for the group's names.
+     *
+     * @param group partition i is the lock {@code group/i}, and the members hold {@code group/members}
+     * @param partitions 1 to 10,000. All members must agree on the number.
+     * @param options the options of each partition's acquire, which must be exclusive and strict. A timeout is ignored.
+     */
+    public Share share(String group, int partitions, LockOptions options, Share.Worker worker) {
+        options.request(group, Core.FOREVER, maxSuspend); // throws here rather than on the share's thread
+        return new Share(this, group, partitions, options, worker).start();
+    }
+
     /** Returns the state of a strict lock. The read is linearizable. */
     public LockInfo describe(String name) throws InterruptedException {
         return describe(name, Tier.STRICT);
@@ -464,6 +523,10 @@ public final class MortiseClient implements AutoCloseable {
      * @throws UnavailableException if a shard did not respond, so that the list would be incomplete
      */
     public List<ListedLock> list(String prefix, int limit) throws InterruptedException {
+        return list(prefix, limit, false);
+    }
+
+    List<ListedLock> list(String prefix, int limit, boolean mayBeIncomplete) throws InterruptedException {
         Arguments.require(limit > 0, "limit must be positive", limit);
         List<ListedLock> locks = new ArrayList<>();
         String pageToken = "";
@@ -472,7 +535,7 @@ public final class MortiseClient implements AutoCloseable {
             Map<String, Object> query =
                     Map.of("prefix", Arguments.text("prefix", prefix), "page_token", pageToken, "page_size", size);
             Json page = await(read("List", query, Function.identity()));
-            if (!page.list("unreachable_shards").isEmpty()) {
+            if (!mayBeIncomplete && !page.list("unreachable_shards").isEmpty()) {
                 throw new UnavailableException("the list is incomplete, because a shard did not respond");
             }
             page.list("locks").forEach(lock -> locks.add(ListedLock.of(lock)));
@@ -515,8 +578,8 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     /**
-     * Fails all waits and later calls, {@linkplain Election#close closes} all elections, and makes all grants invalid
-     * with {@link LossReason#CLOSED}, which tells their work to stop.
+     * Fails all waits and later calls, {@linkplain Election#close closes} all elections and shares, and makes all
+     * grants invalid with {@link LossReason#CLOSED}, which tells their work to stop.
      *
      * <p>The lock of a running scope stays held until the scope ends. The client cannot see a try-with-resources block,
      * so a lock that a blocking call returned to another thread, which is still alive, also stays held until its
@@ -528,9 +591,12 @@ public final class MortiseClient implements AutoCloseable {
     public void close() {
         Thread closer = Thread.currentThread();
         List<Election> open = List.copyOf(elections);
+        List<Share> joined = List.copyOf(shares);
         open.forEach(Election::leave);
+        joined.forEach(Share::leave);
         engine.run(core -> core.close(hold -> owners.mayBeInUse(hold, closer)));
         open.forEach(Election::close);
+        joined.forEach(Share::close);
         engine.awaitSettled();
         observer.close();
         engine.awaitThreads();

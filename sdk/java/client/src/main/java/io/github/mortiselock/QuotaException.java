@@ -6,8 +6,21 @@ import java.time.Duration;
 public final class QuotaException extends MortiseException {
     private static final long serialVersionUID = 1;
 
-    /** Creates an exception. */
+    private final String limitName;
+
+    /** Creates an exception without the name of a limit. */
     public QuotaException(String message, String reason, Duration retryAfter) {
+        this(message, reason, retryAfter, "");
+    }
+
+    /** Creates an exception. */
+    public QuotaException(String message, String reason, Duration retryAfter, String limitName) {
         super(message, reason, retryAfter);
+        this.limitName = limitName;
+    }
+
+    /** Returns the service's name for the limit, such as {@code holds}, or an empty string if it has reported none. */
+    public String limitName() {
+        return limitName;
     }
 }

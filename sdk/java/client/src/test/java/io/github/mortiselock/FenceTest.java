@@ -93,6 +93,52 @@ class FenceTest extends ServerTest {
 
     @ParameterizedTest
     @EnumSource
+    void lockAllIsCheckedInByteOrder(Dialect dialect) throws Exception {
+        open(dialect, "several");
+        String first = "fence/several/\uff21";
+        String second = "fence/several/🔒"; // precedes the other in UTF-16
+        Grants grants = client.lockAll(List.of(second, first));
+        assertEquals(1, fence.transaction(source, grants, this::insert));
+        try (Connection connection = source.getConnection()) {
+            assertEquals("2", query(connection, "SELECT COUNT(*) FROM fence_several"));
+            connection.setAutoCommit(false);
+            fence.check(connection, grants);
+            for (String stale : List.of(second, first)) {
+                fence.check(connection, stale, grants.get(stale).token() + 1);
+                connection.commit();
+                for (Executable form : List.<Executable>of(
+                        () -> fence.transaction(source, grants, this::insert), () -> fence.check(connection, grants))) {
+                    String message = assertThrows(StaleTokenException.class, form).getMessage();
+                    assertTrue(message.contains(stale), message);
+                }
+                connection.rollback();
+            }
+        }
+        assertRows(1);
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void lossOfAnyLockOfALockAllRollsBack(Dialect dialect) throws Exception {
+        open(dialect, "several_loss");
+        Grants grants = client.lockAll(List.of("fence/any/a", "fence/any/b"));
+        assertThrows(LockLostException.class, () -> fence.transaction(source, grants, connection -> {
+            insert(connection);
+            lose(grants.get("fence/any/b"));
+            if (dialect != Dialect.SQLITE) { // its driver cannot abort
+                fence.transaction(source, rival.lockAsync("fence/any/b").join(), next -> 0);
+            }
+            return 0;
+        }));
+        try (Connection connection = source.getConnection()) {
+            connection.setAutoCommit(false);
+            assertThrows(LockLostException.class, () -> fence.check(connection, grants));
+        }
+        assertRows(0);
+    }
+
+    @ParameterizedTest
+    @EnumSource
     void callersTransactionIsJoinedAndNeverEnded(Dialect dialect) throws Exception {
         open(dialect, "joined");
         Grant grant = client.lock("fence/joined");

@@ -15,6 +15,7 @@ public final class Reservations {
             return Optional.empty();
         }
         Duration remaining = Duration.ofMillis(json.number("remaining_ms"));
-        return Optional.of(new Reservation(json.string("handle"), json.string("client"), remaining));
+        return Optional.of(
+                new Reservation(json.string("handle"), json.string("client"), remaining, json.string("value")));
     }
 }

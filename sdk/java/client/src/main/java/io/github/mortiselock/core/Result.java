@@ -39,7 +39,7 @@ record Result(Json body, long sent, MortiseException error, boolean broken, bool
         } else if (reason.equals("RESERVATION_ENDED")) {
             return new ReservationEndedException(message);
         } else if (status == 429) {
-            return new QuotaException(message, reason, retryAfter);
+            return new QuotaException(message, reason, retryAfter, error.string("limit_name"));
         } else if (status >= 499 && status != 501 || TRANSIENT_REASONS.contains(reason)) {
             return new UnavailableException(message, reason, retryAfter);
         } else if (error.string("code").equals("INVALID_ARGUMENT")) {

@@ -1,0 +1,188 @@
+package io.github.mortiselock;
+
+import io.github.mortiselock.core.Core;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
+
+/** One call of {@link MortiseClient#lockAny}. docs/internals/sets.md defines the algorithm, which all SDKs share. */
+final class LockAny {
+    /** How often a caller follows the roster, before it assumes that unlisted names are in use. */
+    private static final int GUESSES = 16;
+    /** The age from which an unlisted hold is assumed to be that of another program. */
+    private static final Duration LISTING_DELAY = Duration.ofSeconds(1);
+    /** How long a shard that does not answer can keep a caller from the names of other shards. */
+    private static final long PROBE_NANOS = Duration.ofSeconds(1).toNanos();
+
+    private final MortiseClient client;
+    private final Pool pool;
+    private final LockOptions options;
+    private final TimeLimit limit;
+    /** The acquires that the end of the call withdraws, which discards their grants unused. */
+    private final List<PendingGrant> surplus = new ArrayList<>();
+    private LockHeldException busy; // the latest report of a busy name
+
+    LockAny(MortiseClient client, Pool pool, LockOptions options, TimeLimit limit) {
+        options.requireExclusiveStrict("the locks of lockAny");
+        this.client = client;
+        this.pool = pool;
+        this.options = options;
+        this.limit = limit;
+    }
+
+    Grant lock(boolean waits) throws InterruptedException {
+        try {
+            LockOptions counted = LockOptions.counted(1, pool.names().size());
+            PendingGrant permit = start(pool.semaphore(), waits ? limit.waiting(counted) : counted);
+            MortiseClient.await(permit);
+            PendingGrant won = waits ? await() : tryFree(pool.names(), limit);
+            Grant grant = MortiseClient.handOver(MortiseClient.awaitGrant(won));
+            occupy(grant, permit);
+            surplus.removeAll(List.of(permit, won));
+            return grant;
+        } catch (MortiseException e) {
+            if (limit.explain(e, busy) instanceof LockHeldException held) {
+                String message = "none of the " + pool.names().size() + " names is free: " + held.getMessage();
+                throw new LockHeldException(message, held.holder(), held.value(), held.reservation().orElse(null));
+            }
+            throw e;
+        } finally {
+            surplus.reversed().forEach(acquire -> acquire.withdraw.run()); // the names, the turn, then the permit
+        }
+    }
+
+    /** Starts an acquire, which is a try unless the options have a timeout. */
+    private PendingGrant start(String name, LockOptions with) {
+        surplus.add(client.acquire(name, with, 0, false));
+        return surplus.getLast();
+    }
+
+    /** Finds a name for a caller that has a permit. */
+    private PendingGrant await() throws InterruptedException {
+        Optional<PendingGrant> guessed = guess();
+        if (guessed.isPresent()) {
+            return guessed.get();
+        }
+        MortiseClient.await(start(pool.turn(), limit.waiting(LockOptions.exclusive())));
+        try {
+            TimeLimit probe = limit.within(2 * PROBE_NANOS);
+            return tryFree(unlisted(describe(List.of(pool.roster()), probe).getFirst()), probe);
+        } catch (MortiseException e) {
+            return awaitAll(); // it reports a permanent error
+        }
+    }
+
+    /** Tries random unlisted names. That succeeds unless other programs use the names, or earlier callers have none. */
+    private Optional<PendingGrant> guess() throws InterruptedException {
+        List<String> watched = List.of(pool.roster(), pool.turn());
+        for (int i = 0; i < GUESSES && !limit.passed() && (busy == null || busy.reservation().isEmpty()); i++) {
+            TimeLimit guess = limit.within(PROBE_NANOS);
+            List<Optional<LockInfo>> states = describe(watched, guess);
+            if (holders(states.get(1)).findAny().isPresent() || states.size() > 2
+                    && holders(states.get(2)).anyMatch(holder -> holder.heldFor().compareTo(LISTING_DELAY) > 0)) {
+                break;
+            }
+            List<String> unlisted = unlisted(states.getFirst());
+            if (!unlisted.isEmpty()) {
+                String name = unlisted.get(ThreadLocalRandom.current().nextInt(unlisted.size()));
+                watched = List.of(pool.roster(), pool.turn(), name); // the response to a try lacks the age of the hold
+                try {
+                    return Optional.of(tryName(name, guess));
+                } catch (MortiseException e) {
+                    if (e instanceof QuotaException quota && quota.limitName().endsWith("holds")) {
+                        throw e; // the waits for permits can keep that quota full for ever
+                    }
+                }
+            }
+        }
+        return Optional.empty();
+    }
+
+    /** Describes locks at once. A state is absent after any error, because a caller need not have the verb read. */
+    private List<Optional<LockInfo>> describe(List<String> names, TimeLimit until) throws InterruptedException {
+        var reads = names.stream().map(name -> client.describeAsync(name, Tier.STRICT)).toList();
+        try {
+            until.await(CompletableFuture.allOf(reads.toArray(CompletableFuture[]::new)));
+        } catch (MortiseException e) {
+            // The other results still count.
+        } finally {
+            reads.reversed().forEach(read -> read.cancel(false));
+        }
+        return reads.stream().map(read -> Optional.ofNullable(read.exceptionally(e -> null).join())).toList();
+    }
+
+    private static Stream<LockInfo.Holder> holders(Optional<LockInfo> state) {
+        return state.stream().flatMap(info -> info.holders().stream());
+    }
+
+    private List<String> unlisted(Optional<LockInfo> roster) {
+        Set<String> listed = holders(roster).map(LockInfo.Holder::value).collect(Collectors.toSet());
+        IntStream indexes = IntStream.range(0, pool.names().size());
+        return indexes.filter(i -> !listed.contains(String.valueOf(i))).mapToObj(pool.names()::get).toList();
+    }
+
+    /** Tries the names that are not known to be in use, one at a time, since a surplus grant could fail other tries. */
+    private PendingGrant tryFree(List<String> names, TimeLimit until) throws InterruptedException {
+        List<Optional<LockInfo>> states = describe(names, until.within(PROBE_NANOS));
+        List<Integer> order = new ArrayList<>(IntStream.range(0, names.size()).boxed().toList());
+        order.removeIf(i -> states.get(i).filter(LockAny::inUse).isPresent());
+        Collections.shuffle(order);
+        order.sort((a, b) -> Boolean.compare(states.get(a).isEmpty(), states.get(b).isEmpty())); // unknown names last
+        for (int index : order) {
+            try {
+                return tryName(names.get(index), until);
+            } catch (LockHeldException e) {
+                // Another name may be free.
+            }
+        }
+        return tryName(pool.names().getFirst(), until); // its error describes a holder
+    }
+
+    private static boolean inUse(LockInfo info) {
+        return !info.holders().isEmpty() || info.waiters() > 0 || !info.delay().isZero()
+                || info.reservation().isPresent();
+    }
+
+    private PendingGrant tryName(String name, TimeLimit until) throws InterruptedException {
+        PendingGrant attempt = start(name, options.withTimeout(Duration.ZERO));
+        try {
+            until.await(attempt);
+            return attempt;
+        } catch (MortiseException e) {
+            attempt.withdraw.run(); // a late grant would block this caller's own wait
+            busy = e instanceof LockHeldException held ? held : busy;
+            throw e;
+        }
+    }
+
+    /** Waits for all names, and returns the first result. */
+    private PendingGrant awaitAll() throws InterruptedException {
+        List<PendingGrant> waits = pool.names().stream().map(name -> start(name, limit.waiting(options))).toList();
+        // A name that an enclosing scope holds is only busy, because another name can become free.
+        List<PendingGrant> usable = waits.stream().filter(wait -> !isReentry(wait)).toList();
+        var first = CompletableFuture.anyOf((usable.isEmpty() ? waits : usable).toArray(CompletableFuture[]::new));
+        Grant grant = (Grant) TimeLimit.after(Core.FOREVER).await(first); // each wait has the limit
+        return waits.get(pool.names().indexOf(grant.name()));
+    }
+
+    private static boolean isReentry(PendingGrant wait) {
+        return wait.isCompletedExceptionally() && wait.exceptionNow() instanceof MortiseException e
+                && e.reason().equals("NOT_REENTRANT");
+    }
+
+    /** Keeps the permit, and lists the grant's name in the roster, until the grant ends. */
+    private void occupy(Grant grant, PendingGrant permit) {
+        // Without the entry, another caller only needs a further guess.
+        LockOptions listing = LockOptions.shared().withValue(String.valueOf(pool.names().indexOf(grant.name())));
+        PendingGrant entry = client.acquire(pool.roster(), listing, 0, false);
+        grant.whenEnded(() -> List.of(entry, permit).forEach(acquire -> acquire.withdraw.run()));
+    }
+}
