@@ -51,6 +51,21 @@ class Call(BaseCall):
         self.grant = await self.on.client.lock_all(self.names, **self.options)
         self.result["tokens"] = [self.grant[name].token for name in self.names]
 
+    async def lock_any(self):
+        self.grant = await self.on.client.lock_any(self.names, **self.options)
+        self.result.update(name=self.grant.name, token=self.grant.token)
+
+    async def share(self):
+        async def work(partition, grant):
+            self.report_work(partition, grant, running=True)
+            try:
+                await asyncio.Future()
+            finally:
+                await asyncio.sleep(self.duration)
+                self.report_work(partition, grant, running=False)
+
+        await self.on.client.share(self.name, self.request.get("partitions", 0), work, **self.options)
+
     async def reserve(self):
         self.result["handle"] = await self.on.client.reserve(self.name, self.duration, **self.options)
 
@@ -128,7 +143,7 @@ class Call(BaseCall):
 
 
 async def main():
-    stdin, cancellable = asyncio.StreamReader(), None
+    stdin, cancellable = asyncio.StreamReader(limit=1 << 26), None  # a line can have 100,000 names
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
     while (call := Call(await stdin.readline())).op != "exit":
         if call.within:

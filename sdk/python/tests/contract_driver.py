@@ -70,11 +70,14 @@ class BaseCall:
         self.on, self.within = calls.get(request.get("on")), calls.get(request.get("in"))
         self.options = {key.removesuffix("_ms"): ms / 1000 for key, ms in request.items() if key.endswith("_ms")}
         self.duration = self.options.pop("duration", 0)
+        if self.op != "open":
+            self.options.pop("ttl", None)  # a setting of the client
         if "fast_ttl" in self.options:
             self.options.update(tier="fast", ttl=self.options.pop("fast_ttl"))
         if request.get("try"):
             self.options["timeout"] = 0
         self.client = self.grant = None
+        self.cancelled = False
         self.result = {"outcome": "ok", "late_items": 0}
         calls[request["id"]] = self
 
@@ -86,7 +89,8 @@ class BaseCall:
         os.write(1, f"{json.dumps({'id': self.request['id'], **fields})}\n".encode())
 
     def fail(self, error):
-        other = "closed" if str(error) == "the client is closed" else "other"
+        closed = "cancelled" if self.cancelled else "closed"
+        other = closed if str(error) == "the client is closed" else "other"
         outcome = next((name for kind, name in OUTCOMES.items() if isinstance(error, kind)), other)
         self.result.update(outcome=outcome, message=f"{type(error).__name__}: {error}")
         if isinstance(error, mortise.HeldError):
@@ -114,6 +118,9 @@ class BaseCall:
     def entered(self, grant):
         self.grant = grant
         self.emit(entered=True, token=grant.token)
+
+    def report_work(self, partition, grant, running):
+        self.emit(work={"partition": partition, "token": grant.token, "running": running})
 
     def check(self):
         self.on.grant.check()
@@ -157,6 +164,19 @@ class Call(BaseCall):
     def lock_all(self):
         self.grant = self.on.client.lock_all(self.names, **self.options)
         self.result["tokens"] = [self.grant[name].token for name in self.names]
+
+    def lock_any(self):
+        self.grant = self.on.client.lock_any(self.names, **self.options)
+        self.result.update(name=self.grant.name, token=self.grant.token)
+
+    def share(self):
+        def work(partition, grant):
+            self.report_work(partition, grant, running=True)
+            grant.wait()
+            time.sleep(self.duration)
+            self.report_work(partition, grant, running=False)
+
+        self.on.client.share(self.name, self.request.get("partitions", 0), work, **self.options)
 
     def reserve(self):
         self.result["handle"] = self.on.client.reserve(self.name, self.duration, **self.options)
@@ -223,6 +243,10 @@ class Call(BaseCall):
         self.on.grant.wait_resumed()
 
     def cancel(self):
+        if self.op == "cancel" and self.on.op == "share":  # only a close ends a share that is not on the main thread
+            self.on.cancelled = True
+            self.on.on.client.close()
+            return
         if self.on.grant:
             raise NotImplementedError("a blocking call cannot be cancelled after it has returned")
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)

@@ -141,6 +141,7 @@ def test_overdue_call_passes_the_backlog(w):
 LIMITED_CALLS = {
     "lock": lambda client, timeout: client.lock("a", timeout=timeout),
     "lock_all": lambda client, timeout: client.lock_all(["a", "b"], timeout=timeout),
+    "lock_any": lambda client, timeout: client.lock_any(["a", "b"], timeout=timeout),
     "reserve": lambda client, timeout: client.reserve("a", 1, timeout=timeout),
     "connect": lambda client, timeout: client.connect(timeout),
     "try": lambda client, _: client.lock("a", timeout=0),

@@ -1,10 +1,12 @@
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
 import asyncpg
 import psycopg
 import pytest
+from conftest import eventually
 from databases import DIALECTS, DRIVERS, IS_MARIADB, MYSQL_DRIVERS, URL, open_db, query
 
 import mortise
@@ -37,6 +39,60 @@ def test_transaction(a, name, driver):
         assert query(db, "SELECT count(*) FROM writes") == 2
         if timeout:
             assert seen[0] != default == query(db, timeout)
+
+
+@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_fence_of_lock_all(a, name, driver, joins):
+    names = [f"{name}/{last}" for last in ("\U0001f512", "\uff21", "a")]  # the reverse of the byte order
+
+    def write():
+        if joins:
+            query(db, "BEGIN")
+            try:
+                fence.check(db, grants, table="python_fence")
+                query(db, "INSERT INTO writes VALUES (1)")
+            finally:
+                query(db, "COMMIT")
+        else:
+            with fence.transaction(db, grants, table="python_fence"):
+                query(db, "INSERT INTO writes VALUES (1)")
+
+    def row(name):
+        return f"resource = {fence._literal(DIALECTS[driver], name)}"
+
+    with open_db(driver) as db, a.lock_all(names) as grants:
+        query(db, fence.ddl(DIALECTS[driver], "python_fence"))
+        query(db, "CREATE TEMPORARY TABLE writes (n INTEGER)")
+        write()
+        for each in names:  # the error names the first stale token in byte order
+            assert query(db, f"SELECT token FROM python_fence WHERE {row(each)}") == grants[each].token
+            query(db, f"UPDATE python_fence SET token = token + 1 WHERE {row(each)}")
+            assert repr(each) in str(pytest.raises(mortise.StaleTokenError, write).value)
+        grants[names[0]].release()
+        pytest.raises(mortise.LostError, write)
+        assert query(db, "SELECT count(*) FROM writes") == 1
+        with a.lock_all(names, tier="fast") as grants:
+            pytest.raises(mortise.InvalidError, write).match("strict")
+
+
+def test_wait_for_a_later_row_leaves_no_stale_snapshot(a, name):
+    def write():
+        with fence.transaction(db, grants, table="python_fence"):
+            return True
+
+    with open_db("pymysql") as db, open_db("pymysql") as previous, ThreadPoolExecutor() as pool:
+        query(db, fence.ddl("mysql", "python_fence"))
+        query(previous, "BEGIN")
+        with a.lock(name + "2") as grant:
+            fence.check(previous, grant, table="python_fence")
+        with a.lock_all([name + "1", name + "2"]) as grants:
+            written = pool.submit(write)
+            insert = f"INSERT%{(name + '2').encode().hex()}%"
+            waiting = f"SELECT count(*) FROM information_schema.processlist WHERE info LIKE '{insert}'"
+            eventually(lambda: query(previous, waiting))
+            query(previous, "COMMIT")
+            assert written.result()
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
@@ -134,6 +190,12 @@ def test_async_transaction(name, connect_db):
             with pytest.raises(mortise.StaleTokenError):
                 async with fence.async_transaction(db, grant, table="python_fence"):
                     pass
+            async with client.lock_all([name + "1", name + "2"]) as grants:
+                async with fence.async_transaction(db, grants, table="python_fence"):
+                    await db.execute(f"UPDATE python_fence SET token = token + 1 WHERE resource = '{name}2'")
+                async with db.transaction():
+                    with pytest.raises(mortise.StaleTokenError, match="2': a higher token"):
+                        await fence.async_check(db, grants, table="python_fence")
             with pytest.raises(mortise.InvalidError, match="has none"):
                 await fence.async_check(db, grant, table="python_fence")
             async with db.transaction():

@@ -66,11 +66,11 @@ def test_interrupt_at_every_call(a, b, name, first_use):
     gc.collect()  # an interrupted socketpair warns of its sockets, which must not fail a later test
 
 
-@pytest.mark.parametrize("method", ["lock", "lock_all", "claim"])
+@pytest.mark.parametrize("method", ["lock", "lock_all", "lock_any", "claim"])
 def test_interrupt_after_a_call_that_unpacks_its_options(connect, b, name, method):
     """The interpreter runs signal handlers between such a call and its with statement."""
     client, options = connect(), {"timeout": 30}
-    target = b.reserve(name, 60) if method == "claim" else [name] if method == "lock_all" else name
+    target = b.reserve(name, 60) if method == "claim" else name if method == "lock" else [name]
     client.lock(f"{name}/bare", **options)
 
     def profile(frame, event, _arg):

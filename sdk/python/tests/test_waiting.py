@@ -15,7 +15,7 @@ from test_process import run
 from test_session import TTL, Grant, World
 
 import mortise
-from mortise import _clock
+from mortise import _clock, _lock_all
 from mortise.testing import DevServer
 
 # ops/test/conformance runs a copy of this file outside the repository.
@@ -83,7 +83,7 @@ def test_timeout_bounds_the_whole_call(w, stuck):
 def test_lock_all_ends_at_its_limit_or_an_earlier_loss(w, options, end, error):
     w.busy.add("b")
     w.latency = lambda attempt: attempt.method == "Acquire" and attempt.fields["name"] == "a"
-    task = w.start(lambda engine: engine.acquire_all(["a", "b"], options, Grant, list))
+    task = w.start(lambda engine: _lock_all.acquire(engine, ["a", "b"], options, Grant, list))
     w.run_until(end)
     assert type(task.error) is error
     assert [(a.sent, a.fields["name"]) for a in w.sent("Release") + w.sent("Cancel")] == [(end, "a"), (end, "b")]
@@ -111,7 +111,7 @@ def test_close_directly_after_a_pause_keeps_the_lock_delay(w, options):
 @pytest.mark.parametrize("closed", [False, True])
 def test_interrupted_lock_all_keeps_every_lock_delay(w, closed):
     w.latency = lambda attempt: attempt.method == "Acquire" and attempt.fields["name"] == "b"
-    task = w.start(lambda engine: engine.acquire_all(["a", "b"], {"max_hold": 3, "lock_delay": 4}, Grant, list))
+    task = w.start(lambda engine: _lock_all.acquire(engine, ["a", "b"], {"max_hold": 3, "lock_delay": 4}, Grant, list))
     w.run_until(2)
     holds = task.result().holds
     for hold in holds:

@@ -7,10 +7,12 @@ import types
 import weakref
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Self, Unpack
 
-from . import _base, _cancellation, _clock, _options, _reservations
+from . import _base, _cancellation, _clock, _lock_all, _lock_any, _options, _reservations, _share
 from ._asyncio_driver import AsyncioDriver, LoopDrivers
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import check_use
@@ -201,11 +203,11 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
     async def _watch(self, engine: Engine) -> None:
         await engine.follow(self._hold, self._interrupt)
 
-    def _invalidate(self) -> None:
+    def _invalidate(self, reason: str = "closed") -> None:
         """Make check fail in a block that has been cancelled already. The lock stays held until the block ends."""
         if not self._hold.closing:
             self._reported = self._term
-            self._driver.post(self._hold.close)
+            self._driver.post(partial(self._hold.close, reason=reason))
 
     def _uncancel_leftovers(self) -> None:
         """Withdraw the cancellations that a leader has left counted, as the timeouts of some libraries do.
@@ -253,7 +255,7 @@ class AsyncGrants(BaseGrants[AsyncGrant], _AsyncHandle):
 
 
 class Acquire[H: _AsyncHandle](Coroutine[Any, Any, H]):
-    """The result of lock or lock_all: a coroutine that returns the grant, and can be used in `async with` directly."""
+    """The result of an acquire: a coroutine that returns the grant, and can be used in `async with` directly."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, H]) -> None:
         self._coroutine = coroutine
@@ -285,6 +287,51 @@ class Acquire[H: _AsyncHandle](Coroutine[Any, Any, H]):
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self._grant.__aexit__(kind)
+
+
+async def _lead[T](
+    block: AbstractAsyncContextManager[AsyncGrant],
+    lead: Callable[[AsyncGrant], Awaitable[T]],
+    is_cancelled: Callable[[], bool],
+) -> tuple[T] | None:
+    """Await lead under one grant, and again after each suspension. Return None if the grant ends before lead does."""
+    leading = False
+    try:
+        async with block as grant:
+            while True:
+                term = grant._term
+                try:
+                    grant.check()
+                    result = await grant._guard(lead(grant))
+                except Exception as e:
+                    if leading := grant._continues(term):
+                        raise
+                    _base.log_late_error(grant.name, e)
+                except asyncio.CancelledError:
+                    if not grant._interrupts:
+                        raise
+                else:
+                    if leading := grant._continues(term):
+                        return (result,)
+                if not is_cancelled():
+                    grant._uncancel_leftovers()
+                await grant.wait_resumed()
+    except LostError:
+        if leading:  # the error concerns another lock, or lead has finished
+            raise
+    return None
+
+
+async def _work_on[T](term: _share.Term, work: Callable[[int, AsyncGrant], Awaitable[T]]) -> tuple[T] | None:
+    """Await the function of share for one partition. Cancelling this task stops it, as it would stop a campaign."""
+    task = asyncio.current_task()
+
+    def begin(grant: AsyncGrant) -> Awaitable[T]:
+        grant._hold.use()
+        return work(term.partition, grant)
+
+    leading = _lead(term.grant, begin, lambda: not task or task.cancelling() > 0)
+    return await _cancellation.supervise(leading, lambda: term.grant._invalidate(term.stop_reason or "closed"))
 
 
 class AsyncClient(BaseClient):
@@ -327,16 +374,33 @@ class AsyncClient(BaseClient):
         """Like Client.lock_all, for `async with` or `await`."""
         check_use(blocking=False)
         options = _options.lock_options(options, self._config.max_suspend)
-        return Acquire(self._lock_all(_options.lock_names(names, options), options))
+        _options.require_exclusive("lock_all", options, strict=False)
+        return Acquire(self._lock_all(_options.lock_names(names, _lock_all.MAX_NAMES), options))
 
     async def _lock_all(self, names: Sequence[str], options: LockOptions) -> AsyncGrants:
         driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
         wrap, wrap_all, hook = partial(AsyncGrant, driver), partial(AsyncGrants, driver), self._bind_hook()
         acquired = await driver.run(
-            lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner, until, hook), until=until
+            lambda engine: _lock_all.acquire(engine, names, options, wrap, wrap_all, owner, until, hook), until=until
         )
         grants: AsyncGrants = acquired.grants
         return grants
+
+    def lock_any(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:
+        """Like Client.lock_any, for `async with` or `await`."""
+        check_use(blocking=False)
+        options = _options.lock_options(options, self._config.max_suspend)
+        _options.require_exclusive("lock_any", options, strict=True)
+        return Acquire(self._lock_any(_options.lock_names(names, _lock_any.MAX_NAMES), options))
+
+    async def _lock_any(self, names: Sequence[str], options: LockOptions) -> AsyncGrant:
+        driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
+        wrap, hook = partial(AsyncGrant, driver), self._bind_hook()
+        acquired = await driver.run(
+            lambda engine: _lock_any.Pool(engine, names, options, wrap, until, hook).acquire(owner), until=until
+        )
+        grant: AsyncGrant = acquired.grant
+        return grant
 
     async def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:  # noqa: ASYNC109
         """Like Client.reserve."""
@@ -374,42 +438,69 @@ class AsyncClient(BaseClient):
         Cancelling the calling task cancels lead, and ends the campaign. If lead swallows that cancellation, it is
         cancelled again, and its grant becomes invalid with the reason "closed".
         """
-        _base.check_election(lead, options)
+        _base.check_leader("lead", lead)
+        _options.require_exclusive("an election", options, strict=True)
         owner, caller = _owner(), asyncio.current_task()
         cancelling = caller.cancelling() if caller else 0
-        grant: AsyncGrant | None = None
+        latest: AsyncGrant | None = None
+
+        def begin(grant: AsyncGrant) -> Awaitable[T]:
+            nonlocal latest
+            latest = grant
+            return lead(grant)
+
+        def is_cancelled() -> bool:
+            return not caller or caller.cancelling() > cancelling
 
         async def run() -> T:
-            nonlocal grant
             if task := asyncio.current_task():
                 _campaign_owners[task] = owner
             while True:
-                leading = False
-                try:
-                    async with self.lock(name, **options) as grant:
-                        while True:
-                            term = grant._term
-                            try:
-                                grant.check()
-                                result = await grant._guard(lead(grant))
-                            except Exception as e:
-                                if leading := grant._continues(term):
-                                    raise
-                                _base.log_late_error(name, e)
-                            except asyncio.CancelledError:
-                                if not grant._interrupts:
-                                    raise
-                            else:
-                                if leading := grant._continues(term):
-                                    return result
-                            if caller and caller.cancelling() <= cancelling:
-                                grant._uncancel_leftovers()
-                            await grant.wait_resumed()
-                except LostError:
-                    if leading:  # the error concerns another lock, or lead has finished
-                        raise
+                if result := await _lead(self.lock(name, **options), begin, is_cancelled):
+                    return result[0]
 
-        return await _cancellation.supervise(run(), lambda: grant._invalidate() if grant else None)
+        return await _cancellation.supervise(run(), lambda: latest._invalidate() if latest else None)
+
+    async def share[T](
+        self,
+        name: str,
+        partitions: int,
+        work: Callable[[int, AsyncGrant], Awaitable[T]],
+        **options: Unpack[LockOptions],
+    ) -> T:
+        """Like Client.share. Each call of work has its own task, which is cancelled once its grant is invalid.
+
+        The task is also cancelled when its partition is to move, and when share ends or is cancelled. Its grant then
+        stays valid for the cleanup, unless work swallows the cancellation.
+        """
+        name = _options.lock_name("name", name)
+        partitions = _options.count("partitions", partitions, _share.MAX_PARTITIONS)
+        _base.check_leader("work", work)
+        options = _options.lock_options(options, self._config.max_suspend)
+        _options.require_exclusive("share", options, strict=True)
+        driver, context = self._driver, copy_context()
+        tasks: dict[_share.Term, asyncio.Task[tuple[T] | None]] = {}
+
+        def finish(term: _share.Term, task: asyncio.Task[tuple[T] | None]) -> None:
+            del tasks[term]
+            outcome = asyncio.CancelledError() if task.cancelled() else task.exception() or task.result()
+            driver.post(partial(term.finish, outcome))
+
+        def start(term: _share.Term) -> None:
+            tasks[term] = asyncio.create_task(_work_on(term, work), name=term.grant.name, context=context.copy())
+            tasks[term].add_done_callback(partial(finish, term))
+
+        def stop(term: _share.Term) -> None:
+            if term.grant._interrupts:  # a second cancellation would interrupt the cleanup
+                term.grant._invalidate(term.stop_reason)
+            elif term in tasks:
+                tasks[term].cancel()
+
+        share = _share.Share[T](name, partitions, options, partial(AsyncGrant, driver), self._bind_hook(), start, stop)
+        try:
+            return await driver.run(share.join)
+        finally:
+            await _cancellation.complete(lambda: driver.run(share.leave, cancellable=False))
 
     def observe(self, name: str) -> AsyncIterator[Holder | None]:
         """Like Client.observe."""

@@ -18,7 +18,7 @@ from ._errors import InvalidError, InvalidTypeError, LostError, UnavailableError
 from ._hook import Hook
 from ._kinds import Mode, Reservation, reservation_of
 from ._observer import Observer
-from ._options import ClientOptions, LockOptions
+from ._options import ClientOptions
 
 _forks: list[None] = []  # one for each fork that led to this process
 if hasattr(os, "register_at_fork"):
@@ -117,12 +117,12 @@ class Listing:
             raise UnavailableError(f"the list lacks the locks of shards {sorted(self._unreachable)}")
 
 
-def check_election(lead: object, options: LockOptions) -> None:
-    _options.function("lead", lead)
-    if inspect.isgeneratorfunction(lead) or inspect.isasyncgenfunction(lead):
-        raise InvalidTypeError("lead must not be a generator function, because its body would run after the release")
-    if options.get("tier") == "fast" or options.get("mode") in ("shared", "counted"):
-        raise InvalidError("an election requires an exclusive lock of the strict tier")
+def check_leader(argument: str, function: object) -> None:
+    _options.function(argument, function)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise InvalidTypeError(
+            f"{argument} must not be a generator function, because its body would run after the release"
+        )
 
 
 def log_late_error(name: str, error: Exception) -> None:

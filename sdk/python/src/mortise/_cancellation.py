@@ -112,3 +112,16 @@ async def supervise[T](work: Coroutine[Any, Any, T], on_swallowed: Callable[[], 
     if supervisor.cancellation is not None:
         raise asyncio.CancelledError(*supervisor.cancellation)
     return result
+
+
+async def complete(wait: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Repeat a wait until it returns, and then raise the last cancellation that has interrupted it."""
+    cancellation = None
+    while True:
+        try:
+            await wait()
+            break
+        except asyncio.CancelledError as e:
+            cancellation = e
+    if cancellation:
+        raise cancellation

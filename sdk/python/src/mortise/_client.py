@@ -7,11 +7,11 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, Unpack, cast
 
-from . import _base, _clock, _options, _reservations
+from . import _base, _clock, _lock_all, _lock_any, _options, _reservations, _share
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import NOT_AWAITABLE, check_use
 from ._core.engine import Engine
@@ -45,11 +45,11 @@ def _reject_coroutines(**functions: object) -> None:
             raise InvalidTypeError(f"{argument} must not be a coroutine function; use AsyncClient")
 
 
-def _finished[T](result: T) -> T:
+def _finished[T](argument: str, result: T) -> T:
     """Return the result of a leader, unless it is work that would run after the release."""
     if inspect.iscoroutine(result):
         result.close()
-        raise InvalidTypeError("lead must not return a coroutine; use AsyncClient")
+        raise InvalidTypeError(f"{argument} must not return a coroutine; use AsyncClient")
     return result
 
 
@@ -72,7 +72,7 @@ class _BlockingHandle(Handle, SignalSafeContext):
             # A concurrent close may not have seen the block, and frees the lock. The holds share one handover.
             if hold.closing or (hold is self._holds[-1] and not hold.use()):
                 self._start_release()
-                raise hold.error(hold.reason or "closed")
+                raise hold.error(hold.reason or hold.closing or "closed")
         return self
 
     def _exit(self, kind: type[BaseException] | None) -> None:
@@ -177,6 +177,30 @@ def _new_grant(driver: ThreadDriver, for_block: bool, hold: Hold) -> Grant:
     return Grant(driver, hold)
 
 
+def _lead[T](acquire: Callable[[], Grant], lead: Callable[[Grant], T]) -> tuple[T] | None:
+    """Call lead under one grant, and again after each suspension. Return None if the grant ends before lead does."""
+    leading = False
+    try:
+        with acquire() as grant:
+            while True:
+                term = grant._term
+                try:
+                    grant.check()
+                    result = lead(grant)
+                except Exception as e:
+                    if leading := grant._continues(term):
+                        raise
+                    _base.log_late_error(grant.name, e)
+                else:
+                    if leading := grant._continues(term):
+                        return (result,)
+                grant.wait_resumed()
+    except LostError:
+        if leading:  # the error concerns another lock, or lead has finished
+            raise
+    return None
+
+
 class Grants(BaseGrants[Grant], _BlockingHandle):
     """The result of Client.lock_all, which maps each name to its grant. Its other members cover all the grants.
 
@@ -238,22 +262,45 @@ class Client(BaseClient):
     def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Grants:
         """Acquire exclusive locks on all names, or on none. timeout limits the whole call.
 
-        It takes each name once, in the order of their UTF-8 bytes, so concurrent calls cannot deadlock each other.
-        Other clients see the first locks held while it waits for the rest. It raises the errors of lock, or LostError
-        if one of the first grants becomes invalid meanwhile, and then releases the locks that it has acquired.
+        There must be 1 to 100,000 distinct names. Free names cost a few round trips together. It waits for one name at
+        a time, in the order of their UTF-8 bytes, so concurrent calls neither deadlock nor starve. Other clients see
+        the first locks held while it waits for the rest. It raises the errors of lock, or LostError if one of the first
+        grants becomes invalid meanwhile, and then releases the locks that it has acquired.
         """
         for_block = check_use(blocking=True)
         options = _lock_options(options, self._config.max_suspend)
-        ordered, driver, owner = _options.lock_names(names, options), self._driver, _owner()
+        _options.require_exclusive("lock_all", options, strict=False)
+        ordered, driver, owner = _options.lock_names(names, _lock_all.MAX_NAMES), self._driver, _owner()
         wrap, wrap_all, hook = partial(_new_grant, driver, for_block), partial(Grants, driver), self._bind_hook()
         until = self._limit(options.get("timeout"))
         acquired = driver.run(
-            lambda e: e.acquire_all(ordered, options, wrap, wrap_all, owner, until, hook),
+            lambda e: _lock_all.acquire(e, ordered, options, wrap, wrap_all, owner, until, hook),
             until=until,
             has_min_hold=bool(options.get("min_hold")),
         )
         grants: Grants = acquired.grants
         return grants
+
+    def lock_any(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Grant:
+        """Acquire an exclusive lock of the strict tier on one of the names. Grant.name tells which.
+
+        There must be 1 to 1,000 distinct names. Callers with equal sets are served in arrival order, in any SDK. They
+        coordinate through three further locks, whose names begin with the first name in byte order. With timeout=0 it
+        raises HeldError if no name is free, or if earlier callers are about to take the free names. Other errors are
+        those of lock, but a full quota of holds raises QuotaError.
+        """
+        for_block = check_use(blocking=True)
+        options = _lock_options(options, self._config.max_suspend)
+        _options.require_exclusive("lock_any", options, strict=True)
+        ordered, driver, owner = _options.lock_names(names, _lock_any.MAX_NAMES), self._driver, _owner()
+        wrap, hook = partial(_new_grant, driver, for_block), self._bind_hook()
+        until = self._limit(options.get("timeout"))
+        grant: Grant = driver.run(
+            lambda engine: _lock_any.Pool(engine, ordered, options, wrap, until, hook).acquire(owner),
+            until=until,
+            has_min_hold=bool(options.get("min_hold")),
+        ).grant
+        return grant
 
     def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:
         """Wait for a lock as lock does, reserve it for up to seven days, and return the handle for claim.
@@ -305,29 +352,61 @@ class Client(BaseClient):
         Otherwise campaign releases the lock, and returns or raises as lead did. It also raises the errors of lock, as
         it does after close.
         """
-        _base.check_election(lead, options)
+        _base.check_leader("lead", lead)
+        _options.require_exclusive("an election", options, strict=True)
         _reject_coroutines(lead=lead)
         name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
         while True:
-            leading = False
+            # Unlike a lambda, a partial would let a signal handler raise between the acquire and the with statement.
+            if result := _lead(lambda: self._lock(name, options), lambda grant: _finished("lead", lead(grant))):
+                return result[0]
+
+    def share[T](
+        self, name: str, partitions: int, work: Callable[[int, Grant], T], **options: Unpack[LockOptions]
+    ) -> T:
+        """Join a group of workers, in any SDK, and call work for each partition that this worker owns.
+
+        All workers must agree on partitions, which is 1 to 10,000. Partition i is the exclusive lock name/i, and the
+        workers hold name/members. The shares differ by at most one, and a join or an exit moves only the share of that
+        worker. The options apply to each partition, but timeout limits only the wait of a spare worker.
+
+        Each call of work has its own thread, and must return soon once its grant is invalid, as in campaign. That also
+        happens when the partition is to move, and the lock then stays held until work has returned.
+
+        If work ends while its grant is valid, share returns or raises as work did. It raises InvalidError if the group
+        runs with another number of partitions, and the permanent errors of lock, as it does after close. However it
+        ends, it first stops every call of work and waits for it.
+        """
+        name = _options.lock_name("name", name)
+        partitions = _options.count("partitions", partitions, _share.MAX_PARTITIONS)
+        _base.check_leader("work", work)
+        _reject_coroutines(work=work)
+        options = _lock_options(options, self._config.max_suspend)
+        _options.require_exclusive("share", options, strict=True)
+        driver, context = self._driver, copy_context()
+
+        def run(term: _share.Term) -> None:
+            outcome: _share.Outcome[T]
             try:
-                with self._lock(name, options) as grant:
-                    while True:
-                        term = grant._term
-                        try:
-                            grant.check()
-                            result = _finished(lead(grant))
-                        except Exception as e:
-                            if leading := grant._continues(term):
-                                raise
-                            _base.log_late_error(name, e)
-                        else:
-                            if leading := grant._continues(term):
-                                return result
-                        grant.wait_resumed()
-            except LostError:
-                if leading:  # the error concerns another lock, or lead has finished
-                    raise
+                outcome = _lead(lambda: term.grant, lambda grant: _finished("work", work(term.partition, grant)))
+            except BaseException as e:
+                outcome = e
+            driver.post(partial(term.finish, outcome))
+
+        def start(term: _share.Term) -> None:
+            try:
+                threading.Thread(target=context.copy().run, args=(run, term), name=term.grant.name, daemon=True).start()
+            except RuntimeError as e:
+                driver.post(partial(term.finish, UnavailableError(f"cannot start a thread for work: {e}")))
+
+        def stop(term: _share.Term) -> None:
+            driver.post(partial(term.grant._hold.close, reason=term.stop_reason))
+
+        share = _share.Share[T](name, partitions, options, partial(Grant, driver), self._bind_hook(), start, stop)
+        try:
+            return driver.run(share.join)
+        finally:
+            driver.clean_up(share.leave)
 
     def observe(self, name: str) -> Iterator[Holder | None]:
         """Yield the leader of an election, or None, now and whenever it changes."""

@@ -29,7 +29,9 @@ class DeniedError(MortiseError):
 
 
 class QuotaError(MortiseError):
-    """A quota or limit was reached, or the cluster is overloaded."""
+    """A quota or limit was reached, or the cluster is overloaded. limit_name is such as "client_holds", or ""."""
+
+    limit_name = ""
 
 
 class UnavailableError(MortiseError):
@@ -60,7 +62,8 @@ class LostError(MortiseError):
     reason is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
     does for a revoked credential, "max_hold", "closed" after Client.close or for a leader that has swallowed the
     cancellation of its campaign, "released" after Grant.release, or the service's cause: "expired", "forced", "revoked"
-    (the session), "strict_only" or "released_by_token".
+    (the session), "strict_only" or "released_by_token". In share, it is "rebalanced" if the partition is to move, and
+    "closed" if the call is ending.
 
     With max_suspend, it is "suspended" while the grant may still resume, and "unconfirmed" if the service then cannot
     show that no other client has held the lock.

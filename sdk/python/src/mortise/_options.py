@@ -18,6 +18,8 @@ from ._kinds import Mode, Tier
 Token = str | Callable[[], str | Awaitable[str]]
 
 MAX_MIN_HOLD = 7 * 24 * 3600
+MAX_NAME_BYTES = 512
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -51,7 +53,7 @@ class ClientOptions(TypedDict, total=False):
 
 
 class LockOptions(TypedDict, total=False):
-    """The keyword arguments of lock, lock_all, claim and campaign.
+    """The keyword arguments of lock, lock_all, lock_any, claim, campaign and share.
 
     Keyword Args:
         timeout: The limit of the whole call. 0 does not queue, and takes at most request_timeout. The default waits
@@ -109,15 +111,34 @@ def text(argument: str, value: Any) -> str:
         raise InvalidError(f"{argument} must not contain surrogates") from None
 
 
-def lock_names(names: Iterable[str], options: LockOptions) -> list[str]:
-    """Return the names of lock_all in the order of their code points, which is also that of their UTF-8 bytes."""
+def lock_name(argument: str, value: Any) -> str:
+    """Check a name from which the client derives others, or which the service may not see before others are held."""
+    name = text(argument, value)
+    if not 1 <= len(name.encode()) <= MAX_NAME_BYTES:
+        raise InvalidError(f"{argument} must have 1 to {MAX_NAME_BYTES} bytes (got {len(name.encode())})")
+    if _CONTROL.search(name):
+        raise InvalidError(f"{argument} must not contain control characters (is {name!r})")
+    return name
+
+
+def lock_names(names: Iterable[str], limit: int) -> list[str]:
+    """Return the distinct names in the order of their code points, which is also that of their UTF-8 bytes."""
     _require(isinstance(names, Iterable) and not isinstance(names, str), "names", "an iterable of str", names)
-    if options.get("mode", "exclusive") != "exclusive":
-        raise InvalidError("lock_all takes only exclusive locks")
-    ordered = sorted({text("each of names", name) for name in names})
-    if not ordered:
-        raise InvalidError("names must not be empty")
+    ordered = sorted({lock_name("each of names", name) for name in names})
+    if not 1 <= len(ordered) <= limit:
+        raise InvalidError(f"names must have 1 to {limit:,} distinct names (got {len(ordered):,})")
     return ordered
+
+
+def require_exclusive(call: str, options: LockOptions, *, strict: bool) -> None:
+    if options.get("mode") not in (None, "exclusive") or (strict and options.get("tier") == "fast"):
+        raise InvalidError(f"{call} requires an exclusive lock{' of the strict tier' if strict else ''}")
+
+
+def count(argument: str, value: Any, limit: int) -> int:
+    if not 1 <= _integer(argument, value) <= limit:
+        raise InvalidError(f"{argument} must be 1 to {limit:,} (is {value})")
+    return int(value)
 
 
 def function(argument: str, value: Any) -> Any:

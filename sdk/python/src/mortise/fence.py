@@ -6,7 +6,8 @@ Example::
         fence.check(django.db.connection, grant)
         Invoice.objects.filter(id="INV-7").update(paid=True)
 
-check joins the caller's transaction, and transaction runs one of its own.
+check joins the caller's transaction, and transaction runs one of its own. Both also take the result of lock_all, and
+check its names in byte order, so that two transactions cannot deadlock on the rows of the fence.
 The table is that of the other SDKs; docs/use/fencing.md explains it.
 """
 
@@ -18,13 +19,14 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from typing import Any, Literal
 
 from . import _advisory_locks, _network, _options
-from ._base import BaseGrant
+from ._base import BaseGrant, BaseGrants
 from ._errors import InvalidError, InvalidTypeError, StaleSnapshotError, StaleTokenError
 
 __all__ = ["Dialect", "async_check", "async_transaction", "check", "ddl", "transaction"]
 
 Dialect = Literal["postgres", "mysql", "sqlite"]
 
+_Fenced = BaseGrant | BaseGrants[Any]
 _Rows = Sequence[Any]
 _Steps = Generator[str, _Rows]  # yields statements, and receives their rows
 
@@ -214,24 +216,33 @@ class _AsyncConnection:
         return await self.has_marker(_PROBE)
 
 
-class _Check:
-    """The statements that check a grant's token in a transaction."""
+def _stale_token(grant: BaseGrant) -> StaleTokenError:
+    return StaleTokenError(f"stale token {grant.token} for {grant.name!r}: a higher token was already accepted")
 
-    def __init__(self, grant: BaseGrant, table: str) -> None:
-        if not isinstance(grant, BaseGrant):
-            raise InvalidTypeError(f"grant must be a Grant or AsyncGrant, not {type(grant).__name__}")
-        if not grant.fenced or grant.mode != "exclusive":
-            raise InvalidError(f"fencing requires an exclusive lock of the strict tier (got {grant.name!r})")
+
+class _Check:
+    """The statements that check the tokens of one or more grants in a transaction."""
+
+    def __init__(self, grant: _Fenced, table: str) -> None:
+        if not isinstance(grant, BaseGrant | BaseGrants):
+            raise InvalidTypeError(f"grant must be a grant or the result of lock_all, not {type(grant).__name__}")
+        self._each: list[BaseGrant] = [grant] if isinstance(grant, BaseGrant) else list(grant.values())  # in byte order
+        for each in self._each:
+            if not each.fenced or each.mode != "exclusive":
+                raise InvalidError(f"fencing requires an exclusive lock of the strict tier (got {each.name!r})")
         self._grant, self._table = grant, _table(table)
         self._undo: list[str] = []
         grant.check()
 
     def steps(self, dialect: str) -> _Steps:
-        resource = _literal(dialect, self._grant.name)
-        if dialect == "postgres":
-            yield from self._take_advisory_lock()
-        yield from self._record_mysql(resource) if dialect == "mysql" else self._record(dialect, resource)
-        self._grant.check()  # the wait for the row may have outlasted the grant
+        if dialect == "mysql":  # the first read fixes the snapshot, so it must follow the waits for all rows
+            for grant in self._each:
+                yield from self._lock_row_mysql(grant)
+        for grant in self._each:
+            if dialect == "postgres":
+                yield from self._take_advisory_lock(grant)
+            yield from self._record_mysql(grant) if dialect == "mysql" else self._record(dialect, grant)
+        self._grant.check()  # the wait for a row may have outlasted the grant
 
     def steps_with_timeouts(self, dialect: str) -> _Steps:
         """The caller must end the transaction and then run restore, or the timeouts would apply to other work."""
@@ -244,20 +255,21 @@ class _Check:
             _warn_unbounded()
         yield from self.steps(dialect)
 
-    def _take_advisory_lock(self) -> _Steps:
+    def _take_advisory_lock(self, grant: BaseGrant) -> _Steps:
         """Wait for the previous transaction, and end it if it has a lower token and stalls for the remaining lease."""
-        key = f"hashtextextended('{self._grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
-        if (yield _advisory_locks.TRY_LOCK.format(key=key, token=self._grant.token)):
+        key = f"hashtextextended('{grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
+        if (yield _advisory_locks.TRY_LOCK.format(key=key, token=grant.token)):
             return
         if (yield _advisory_locks.OWNER_IS_PROTECTED.format(key=key)):
             _warn_unbounded()
-        seconds = max(math.ceil(self._grant.remaining), 1)
-        yield _advisory_locks.AWAIT_LOCK.format(key=key, token=self._grant.token, seconds=seconds)
+        seconds = max(math.ceil(grant.remaining), 1)
+        yield _advisory_locks.AWAIT_LOCK.format(key=key, token=grant.token, seconds=seconds)
 
-    def _record(self, dialect: str, resource: str) -> _Steps:
+    def _record(self, dialect: str, grant: BaseGrant) -> _Steps:
         """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""
+        resource = _literal(dialect, grant.name)
         upsert = (
-            f"INSERT INTO {self._table} AS f (resource, token) VALUES ({resource}, {self._grant.token}) "
+            f"INSERT INTO {self._table} AS f (resource, token) VALUES ({resource}, {grant.token}) "
             "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
         )
         if dialect == "postgres":
@@ -266,21 +278,23 @@ class _Check:
             accepted = yield f"{upsert} RETURNING token"
         else:
             yield upsert  # RETURNING needs SQLite 3.35
-            accepted = yield f"SELECT 1 FROM {self._table} WHERE resource = {resource} AND token = {self._grant.token}"
+            accepted = yield f"SELECT 1 FROM {self._table} WHERE resource = {resource} AND token = {grant.token}"
         if not accepted:
-            raise self._stale_token()
+            raise _stale_token(grant)
 
-    def _record_mysql(self, resource: str) -> _Steps:
-        """docs/use/fencing.md gives the reason for each statement, and for their order."""
-        table, where = self._table, f"WHERE resource = {resource}"
+    def _lock_row_mysql(self, grant: BaseGrant) -> _Steps:
         yield (
-            f"INSERT INTO {table} (resource, token, version) VALUES ({resource}, 0, 0) "
+            f"INSERT INTO {self._table} (resource, token, version) VALUES ({_literal('mysql', grant.name)}, 0, 0) "
             "ON DUPLICATE KEY UPDATE token = token"
         )
+
+    def _record_mysql(self, grant: BaseGrant) -> _Steps:
+        """docs/use/fencing.md gives the reason for each statement, and for their order."""
+        table, where = self._table, f"WHERE resource = {_literal('mysql', grant.name)}"
         rows = yield f"SELECT token, version FROM {table} {where} FOR UPDATE"
         highest, version = _values(rows[0])
-        if highest > self._grant.token:
-            raise self._stale_token()
+        if highest > grant.token:
+            raise _stale_token(grant)
         rows = yield (
             f"SELECT (SELECT count(*) FROM {table} {where} AND version = {version}) AS visible, "
             f"({_count_other_engines(table)}) AS other_engines"
@@ -290,14 +304,10 @@ class _Check:
             raise InvalidError(f"the fence needs row locks; run ALTER TABLE {table} ENGINE = InnoDB")
         if not visible:
             raise StaleSnapshotError(
-                f"stale snapshot for {self._grant.name!r}: the transaction cannot see the last fenced write; "
+                f"stale snapshot for {grant.name!r}: the transaction cannot see the last fenced write; "
                 "roll back, and check the fence before the first read of a new transaction"
             )
-        yield f"UPDATE {table} SET token = {self._grant.token}, version = version + 1 {where}"
-
-    def _stale_token(self) -> StaleTokenError:
-        token = self._grant.token
-        return StaleTokenError(f"stale token {token} for {self._grant.name!r}: a higher token was already accepted")
+        yield f"UPDATE {table} SET token = {grant.token}, version = version + 1 {where}"
 
     def _limit(self, dialect: str, group: int) -> _Steps:
         """Lower a group of timeouts to the remaining lease. 0 would disable one."""
@@ -322,7 +332,7 @@ class _Check:
             yield self._undo.pop()
 
 
-def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, table: str = "mortise_fence") -> None:
+def check(connection: Any, grant: _Fenced, *, dialect: Dialect | None = None, table: str = "mortise_fence") -> None:
     """Check the grant's token in the caller's transaction, which it neither commits nor rolls back.
 
     connection is a DB-API connection, a connection of Django, or a Session or Connection of SQLAlchemy. Call check
@@ -353,7 +363,7 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
         connection.expire_all()
 
 
-async def async_check(connection: Any, grant: BaseGrant, *, table: str = "mortise_fence") -> None:
+async def async_check(connection: Any, grant: _Fenced, *, table: str = "mortise_fence") -> None:
     """Like check, for asyncpg, psycopg's AsyncConnection, and SQLAlchemy's AsyncSession and AsyncConnection.
 
     An AsyncSession cannot load an expired attribute on access, so query or refresh its objects again after the check.
@@ -371,7 +381,7 @@ async def async_check(connection: Any, grant: BaseGrant, *, table: str = "mortis
 
 @contextmanager
 def transaction(
-    connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, table: str = "mortise_fence"
+    connection: Any, grant: _Fenced, *, dialect: Dialect | None = None, table: str = "mortise_fence"
 ) -> Iterator[None]:
     """Run the block in one transaction with a check of the grant's token, and commit if the grant is still valid.
 
@@ -410,7 +420,7 @@ def transaction(
 
 
 @asynccontextmanager
-async def async_transaction(connection: Any, grant: BaseGrant, *, table: str = "mortise_fence") -> AsyncIterator[None]:
+async def async_transaction(connection: Any, grant: _Fenced, *, table: str = "mortise_fence") -> AsyncIterator[None]:
     """Like transaction, for a PostgreSQL connection of asyncpg or an AsyncConnection of psycopg."""
     fence, db = _Check(grant, table), _AsyncConnection(connection)
     if await db.in_transaction():

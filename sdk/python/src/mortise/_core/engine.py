@@ -5,7 +5,6 @@ import math
 import random
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, NamedTuple
 
 from .._errors import HeldError, InvalidError, MortiseError, UnavailableError
@@ -15,7 +14,7 @@ from .._options import Config, LockOptions
 from .acquire import AcquireCall, PendingAcquire
 from .call import Call
 from .failover import HEDGE_DELAY
-from .hold import Group, Handover, Hold, lease_end
+from .hold import Group, Hold, lease_end
 from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
@@ -24,6 +23,7 @@ from .window import Work
 
 Undo = Callable[[float], Coroutine[Any, Any, object]]  # takes the time at which it must end
 
+PERMIT_WAIT = 1  # for the release of a pool's permit, so that the caller's next try finds the permit free
 _ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
 _MAX_FAST_TOKEN = 1 << 50
 _OUTLASTED = "the claim of %r has outlasted its reservation by %.1f s; reserve for longer, or extend the reservation"
@@ -115,7 +115,7 @@ class Engine:
         self.transport = Transport(self.scheduler, config, rng)
         self.leases = Leases()
         self.closed = False
-        self._config, self._name, self._rng = config, name, rng
+        self.config, self._name, self.rng = config, name, rng
         self._operations: dict[Task[Any], Operation[Any]] = {}
         self._session: Session | None = None  # the latest
         self._opening: Task[None] | None = None  # lets concurrent acquires share a new session
@@ -136,14 +136,24 @@ class Engine:
         elif self.closed:
             task.cancel(MortiseError("the client is closed"))
 
+    def fork[T](self, run: Callable[[Engine], Coroutine[Any, Any, T]], until: float = math.inf) -> Task[T]:
+        """Start a cancellable part of another operation, which must either use its result or discard it."""
+        self.start(operation := Operation(run, lambda _: None, cancellable=True, until=until))
+        assert operation.task
+        return operation.task
+
     def abandon(self, operation: Operation[Any]) -> None:
         """Undo an operation whose result did not reach the application, whether or not it has started or ended."""
-        if task := operation.task:
-            task.cancel(MortiseError("the call was abandoned"))
-            for hold in _holds_of(task.value):
-                if not hold.reason:
-                    hold.end("released")
-                    hold.lease.discard(hold.request, None)  # H9
+        if operation.task:
+            self.discard(operation.task)
+
+    def discard(self, task: Task[Any]) -> None:
+        """Cancel a task, or end the unused holds in its result."""
+        task.cancel(MortiseError("the call was abandoned"))
+        for hold in _holds_of(task.value):
+            if not hold.reason:
+                hold.end("released")
+                hold.lease.discard(hold.request, None)  # H9
 
     def undo(self, run: Undo, until: float) -> None:
         """Start a cleanup that acquires a lock. A close starts it again in a new session, and waits for it."""
@@ -156,7 +166,7 @@ class Engine:
         task = self.scheduler.spawn(run(self.transport.soon(until) if self.closed else until))
         self._undoing[task], task.on_done = run, on_done
 
-    def _check_nesting(self, name: str, options: LockOptions, owner: object) -> bool:
+    def check_nesting(self, name: str, options: LockOptions, owner: object) -> bool:
         """Raise if an acquire is certain to wait for its own caller, and otherwise return whether it may."""
         if owner is None or options.get("timeout") == 0:
             return False
@@ -183,10 +193,10 @@ class Engine:
         started, queues, trace = self.scheduler.now, options.get("timeout") != 0, None
         if hook:
             trace = hook(AcquireInfo(name, options.get("mode", "exclusive"), options.get("tier", "strict"), queues))
-        until = self._config.limit(started, options.get("timeout")) if until is None else until
+        until = self.config.limit(started, options.get("timeout")) if until is None else until
         wait = _Wait(until, queues, trace or NO_TRACE)
         try:
-            wait.nested = self._check_nesting(name, options, owner)
+            wait.nested = self.check_nesting(name, options, owner)
             acquired = await self._acquire_in_any_lease(name, options, wrap, wait)
         except MortiseError as e:
             busy = wait.busy if is_transient(e) else None
@@ -199,56 +209,6 @@ class Engine:
             raise
         acquired.hold.owner = owner
         return acquired
-
-    async def acquire_all(
-        self,
-        names: Sequence[str],
-        options: LockOptions,
-        wrap: Callable[[Hold], object],
-        wrap_all: Callable[[list[Any]], object],
-        owner: object = None,
-        until: float | None = None,
-        hook: Hook | None = None,
-    ) -> AcquiredAll:
-        """Acquire locks in the given order. If that fails, release those that it has acquired."""
-        for name in names:
-            self._check_nesting(name, options, owner)
-        until = self._config.limit(self.scheduler.now, options.get("timeout")) if until is None else until
-        acquire = partial(Engine.acquire, options=options, wrap=wrap, owner=owner, until=until, hook=hook)
-        holds: list[Hold] = []
-        grants: list[Any] = []
-        handover = Handover()
-        try:
-            for name in names:
-                operation = Operation(partial(acquire, name=name), lambda _: None, cancellable=True, until=until)
-                acquired = await self._while_valid(holds, operation)
-                acquired.hold.handover = handover
-                holds.append(acquired.hold)
-                grants.append(acquired.grant)
-            group = Group(holds)
-            for hold in holds:
-                hold.group = group
-            return AcquiredAll(holds, wrap_all(grants))
-        except Exception:
-            for hold in holds:
-                self.release(hold)  # separately, because no work has run under them
-            for task in filter(None, [hold.releasing for hold in holds]):
-                await self.scheduler.wait(until, task.done)
-            raise
-
-    async def _while_valid[T](self, holds: list[Hold], operation: Operation[T]) -> T:
-        """Return the result of an operation, or undo it and raise LostError once one of the holds is invalid."""
-        self.start(operation)
-        assert operation.task
-        try:
-            await self.wait_any([operation.task.done, *(hold.period.stopped for hold in holds)])
-            for hold in holds:
-                if reason := hold.stop_reason(self.scheduler.now):
-                    raise hold.error(reason)
-            return operation.task.result()
-        except Exception:
-            self.abandon(operation)
-            raise
 
     async def _acquire_in_any_lease(
         self, name: str, options: LockOptions, wrap: Callable[[Hold], object], wait: _Wait
@@ -265,7 +225,7 @@ class Engine:
             request = {**fields, "name": name, "tier": tier}
             if tier == "fast":
                 lease: Lease = FastLease(self.scheduler, self.transport, self.leases, options.get("ttl") or 8)
-                request["token"] = self._rng.randint(1, _MAX_FAST_TOKEN)
+                request["token"] = self.rng.randint(1, _MAX_FAST_TOKEN)
             else:
                 lease = await self._current_session(wait.until)
             try:
@@ -330,16 +290,16 @@ class Engine:
         await Call(self.transport, "OpenSession", lambda: body, work=None).run(until)
 
     async def _open_session(self) -> None:
-        ttl = self._config.ttl
+        ttl = self.config.ttl
         body = {"client": self._name, "ttl_ms": _ms(ttl)}
         response, sent = await Call(self.transport, "OpenSession", lambda: body, work=None).run()
         token = response["session_id"]
-        self._session = Session(self.scheduler, self.transport, self.leases, ttl, token, sent, self._rng)
+        self._session = Session(self.scheduler, self.transport, self.leases, ttl, token, sent, self.rng)
         self._session.start()
 
     async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[Json, float]:
         """Run one seq or fast token to its end, or return the response and deadline of its grant."""
-        acquire = PendingAcquire(lease, request, wait.queues, wait.until, min(self._config.ttl / 3, 10))
+        acquire = PendingAcquire(lease, request, wait.queues, wait.until, min(self.config.ttl / 3, 10))
         scheduler, session = self.scheduler, acquire.session
         refused = False  # the service has responded that it has neither a hold nor a wait
         stale_until = wait.until
@@ -419,6 +379,8 @@ class Engine:
         for task in tasks:
             await self.scheduler.wait(until, task.done)
         for hold in holds:
+            if hold.permit and hold.permit.releasing:
+                await self.scheduler.wait(min(until, self.scheduler.now + PERMIT_WAIT), hold.permit.releasing.done)
             if hold.reason != "released":
                 raise hold.error(hold.reason)
         return sum(task.result() for task in tasks if task.done.is_set) == len(holds)
@@ -470,7 +432,7 @@ class Engine:
             if self.scheduler.now >= until:
                 return False
             await self.scheduler.wait(until, hold.period.over)
-        raise hold.error(hold.reason or "closed")
+        raise hold.error(hold.reason or hold.closing)
 
     async def read(self, method: str, query: Json, until: float | None = None) -> Json:
         blocks = method == "List" or "wait_ms" in query  # a List waits for every stalled shard
@@ -493,7 +455,7 @@ class Engine:
             self._opening = None
             for run in list(self._undoing.values()):
                 self.undo(run, math.inf)
-            self._closing = self.scheduler.spawn(self.drain(self._config.request_timeout))
+            self._closing = self.scheduler.spawn(self.drain(self.config.request_timeout))
         await self.scheduler.wait(math.inf, self._closing.done)
 
     async def exit(self, within: float) -> None:

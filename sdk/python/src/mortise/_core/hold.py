@@ -47,6 +47,11 @@ class Group:
         return ""
 
 
+def no_grant(hold: Hold) -> Hold:
+    """Return the handle of a hold that the SDK takes for itself."""
+    return hold
+
+
 class Handover:
     """Whether the application receives some holds before they end. If it does not, a Cancel ends them (H9)."""
 
@@ -100,13 +105,14 @@ class Hold:
         self.period = Period(deadline, Flag(Priority.HOLD))
         self.ended = Flag()
         self.group: Group | None = None  # if it is from lock_all
+        self.permit: Hold | None = None  # of its pool, if it is from lock_any
         self.handover = Handover()  # the holds of a lock_all share one
         self.scoped = False  # the application has entered a block that will release it
         self.for_block = False  # the call that acquires it passes its grant straight to a with statement
         self.refused = False  # a with statement has failed to enter its grant
         self.unused_since = math.inf  # its refusal or later resumption, until the application finds the grant valid
         self.owner: object = None  # the thread or task that has entered it, or else acquired it
-        self.closing = False  # the client is closed
+        self.closing = ""  # why the application must stop for good, although a running block keeps the lock
         self.min_hold_seq = 0  # of the latest SetMinHold
         self.reserved_until = math.inf  # when the reservation of a claim expires
         self.suspect = False
@@ -166,7 +172,7 @@ class Hold:
         """Return why the application must not act as holder, or "" if it may."""
         status = self.status(now)
         if self.closing:
-            return "closed"
+            return self.closing
         return "" if status == "suspended" and self.continues else status
 
     def remaining(self, now: float) -> float:
@@ -252,13 +258,13 @@ class Hold:
             self.trace.resumed(self.lease.scheduler.now - period.deadline)
             self.notify(self.options.get("on_resume"), self.grant_for_callback)
 
-    def close(self, interruption: str = "") -> None:
+    def close(self, interruption: str = "", reason: str = "closed") -> None:
         """Tell the application to stop. A running block keeps the lock. interruption is that of the hold's group."""
         if not self.check():
             return
-        self.notify(self.options.get("on_lost"), lambda: self.error("closed"))
-        self._end_trace("closed")
-        self.closing = True  # before any read of scoped; Grant.__enter__ uses the opposite order
+        self.notify(self.options.get("on_lost"), lambda: self.error(reason))
+        self._end_trace(reason)
+        self.closing = self.closing or reason  # before any read of scoped; Grant.__enter__ uses the opposite order
         if not self.scoped:
             self.lose_if_interrupted()
             if interruption:
@@ -271,7 +277,7 @@ class Hold:
         self.trace = NO_TRACE
 
     def end(self, reason: str) -> None:
-        self.reason = "closed" if self.closing else reason
+        self.reason = self.closing or reason
         self.lease.remove(self)
         self._end_trace(reason)
         self.ended.set()

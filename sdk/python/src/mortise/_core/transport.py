@@ -108,7 +108,10 @@ def _rejection(status: int, error: Json) -> MortiseError:
         kind = UnavailableError
     elif error["code"] == "INVALID_ARGUMENT":
         kind = InvalidError
-    return kind(error["message"], error["reason"], error["retry_after_ms"] / 1000)
+    rejection = kind(error["message"], error["reason"], error["retry_after_ms"] / 1000)
+    if isinstance(rejection, QuotaError):
+        rejection.limit_name = error.get("limit_name", "")
+    return rejection
 
 
 def is_pushback(error: MortiseError) -> bool:

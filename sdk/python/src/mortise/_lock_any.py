@@ -1,0 +1,171 @@
+"""The acquire of any one name of a set. docs/internals/sets.md defines the algorithm, which all SDKs share."""
+
+import copy
+import hashlib
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from ._base import LockInfo, lock_info
+from ._core.engine import PERMIT_WAIT, Acquired, Engine
+from ._core.hold import Hold, no_grant
+from ._core.transport import is_transient
+from ._errors import HeldError, InvalidError, MortiseError, QuotaError
+from ._hook import Hook
+from ._options import MAX_NAME_BYTES, LockOptions
+
+MAX_NAMES = 1000  # a Describe lists no more holders
+_ROSTER, _TURN = "-busy", "-turn"
+_GUESSES = 16  # how often a caller follows the roster, before it assumes that unlisted names are in use
+_LISTING_DELAY = 1  # the age from which an unlisted hold is assumed to be that of another program
+_PROBE_LIMIT = 1  # how long a shard that does not answer can keep a caller from the names of other shards
+
+
+def pool_name(names: Sequence[str]) -> str:
+    """Return the semaphore's name. It begins with the first name, so that the same access rules and quotas cover it."""
+    suffix = f"#pool-{hashlib.sha256('\n'.join(names).encode()).hexdigest()[:16]}"
+    return names[0].encode()[: MAX_NAME_BYTES - len(suffix + _ROSTER)].decode(errors="ignore") + suffix
+
+
+class Pool:
+    """One call of lock_any, for sorted names."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        names: Sequence[str],
+        options: LockOptions,
+        wrap: Callable[[Hold], object],
+        until: float,
+        hook: Hook | None,
+    ) -> None:
+        self._engine, self._names, self._options, self._until = engine, names, options, until
+        self._name = pool_name(names)
+        # The acquires have no owner, so a name of an enclosing block is only busy. Another name can become free.
+        self._lock = partial(Engine.acquire, wrap=wrap, hook=hook)
+        self._lock_internal = partial(Engine.acquire, wrap=no_grant, hook=hook)
+        self._internal: LockOptions = {"timeout": options.get("timeout"), "max_suspend": options.get("max_suspend")}
+        self._busy: HeldError | None = None  # the latest refusal of a try
+
+    async def acquire(self, owner: object) -> Acquired:
+        engine, waits, permit = self._engine, self._options.get("timeout") != 0, None
+        self._check_nesting(owner)
+        counted: LockOptions = {**self._internal, "mode": "counted", "limit": len(self._names)}
+        try:
+            permit = (await self._lock_internal(engine, self._name, counted, until=self._until)).hold
+            won = await (self._find() if waits else self._try_free(self._names, self._until))
+        except Exception as e:
+            if permit:
+                engine.release(permit)
+                if permit.releasing:
+                    await engine.scheduler.wait(self._within(PERMIT_WAIT), permit.releasing.done)
+            busy = self._busy if waits and isinstance(e, MortiseError) and is_transient(e) else e
+            if isinstance(busy, HeldError):
+                busy.args = (f"none of the {len(self._names)} names is free: {busy}",)
+                raise busy from None
+            raise
+        won.hold.owner, won.hold.permit = owner, permit
+        engine.scheduler.spawn(self._occupy(won.hold, permit), daemon=True)
+        return won
+
+    def _check_nesting(self, owner: object) -> None:
+        """Raise if enclosing blocks of the caller hold all names."""
+        for name in self._names[1:]:
+            with suppress(InvalidError):
+                self._engine.check_nesting(name, self._options, owner)
+                return
+        self._engine.check_nesting(self._names[0], self._options, owner)
+
+    def _within(self, seconds: float) -> float:
+        return min(self._engine.scheduler.now + seconds, self._until)
+
+    async def _find(self) -> Acquired:
+        """Find a name for a caller that has a permit. Unless other programs use the names, a guess succeeds."""
+        if won := await self._guess():
+            return won
+        turn = await self._lock_internal(self._engine, self._name + _TURN, self._internal, until=self._until)
+        try:
+            until = self._within(2 * _PROBE_LIMIT)
+            with suppress(MortiseError):
+                (roster,) = await self._describe([self._name + _ROSTER], until)
+                return await self._try_free(self._unlisted(roster), until)
+            return await self._wait_for_all()
+        finally:
+            self._engine.release(turn.hold)
+
+    async def _guess(self) -> Acquired | None:
+        tried: list[str] = []  # the previous guess, whose refusal lacks the age of the hold
+        for _ in range(_GUESSES):
+            until = self._within(_PROBE_LIMIT)
+            roster, turn, *previous = await self._describe([self._name + _ROSTER, self._name + _TURN, *tried], until)
+            if turn and turn.holders:  # a guess could pass an earlier caller
+                break
+            if any(holder.held_for > _LISTING_DELAY for info in previous if info for holder in info.holders):
+                break
+            try:
+                if unlisted := self._unlisted(roster):
+                    tried = [self._engine.rng.choice(unlisted)]
+                    return await self._try(tried[0], until)
+            except HeldError as e:
+                if e.reservation:
+                    break
+            except MortiseError as e:
+                if isinstance(e, QuotaError) and e.limit_name.endswith("holds"):
+                    raise  # the waits for permits can keep that quota full for ever
+        return None
+
+    def _unlisted(self, roster: LockInfo | None) -> list[str]:
+        listed = {holder.value for holder in roster.holders} if roster else set()
+        return [name for index, name in enumerate(self._names) if str(index) not in listed]
+
+    async def _describe(self, names: Sequence[str], until: float) -> list[LockInfo | None]:
+        """Return the states of names, or None for those that are unknown. A caller need not have the verb read."""
+        read = partial(Engine.read, method="Describe", until=until)
+        tasks = [self._engine.fork(partial(read, query={"name": name}), until) for name in names]
+        try:
+            for task in tasks:
+                await self._engine.wait(task.done)
+            return [lock_info(task.value) if task.value else None for task in tasks]
+        finally:
+            for task in tasks:
+                self._engine.discard(task)
+
+    async def _try(self, name: str, until: float) -> Acquired:
+        try:
+            return await self._lock(self._engine, name, {**self._options, "timeout": 0}, until=until)
+        except HeldError as e:
+            self._busy = copy.copy(e)  # a traceback would keep frames alive, and so hide a dropped grant
+            raise
+
+    async def _try_free(self, names: Sequence[str], until: float) -> Acquired:
+        """Try the names that may be free. It tries one at a time, because a surplus grant could fail another try."""
+        states = list(zip(names, await self._describe(names, min(self._within(_PROBE_LIMIT), until)), strict=True))
+        free = [name for name, s in states if s and not (s.holders or s.waiters or s.delayed)]
+        for candidates in (free, [name for name, s in states if not s]):
+            for name in self._engine.rng.sample(candidates, len(candidates)):
+                with suppress(HeldError):
+                    return await self._try(name, until)
+        return await self._try(self._names[0], until)  # its error describes a holder
+
+    async def _wait_for_all(self) -> Acquired:
+        """Wait for all names, and return the first result."""
+        lock = partial(self._lock, options=self._options, until=self._until)
+        tasks = [self._engine.fork(partial(lock, name=name), self._until) for name in self._names]
+        try:
+            await self._engine.wait_any([task.done for task in tasks])
+            tasks.sort(key=lambda task: (task.value is not None, task.done.is_set))
+            return tasks.pop().result()
+        finally:
+            for task in tasks:
+                self._engine.discard(task)
+
+    async def _occupy(self, hold: Hold, permit: Hold) -> None:
+        """Keep the permit, and list the hold's name in the roster, until the hold ends."""
+        engine, index = self._engine, str(self._names.index(hold.name))
+        listed: LockOptions = {**self._internal, "mode": "shared", "timeout": 0, "value": index}
+        # Without the entry, another caller only needs a further guess.
+        entry = engine.fork(partial(self._lock_internal, name=self._name + _ROSTER, options=listed))
+        await engine.scheduler.wait(math.inf, hold.ended)
+        engine.release(permit)
+        engine.discard(entry)
