@@ -56,7 +56,9 @@ type lockSource interface {
 
 // lockRequest describes one acquire.
 type lockRequest struct {
-	name       string
+	name       string   // the first of set, if there is a set
+	set        []string // distinct and sorted; nil for one name without any
+	any        bool     // one name of set is enough
 	try        bool
 	shared     bool
 	permits    mortise.Permits // zero unless the lock is counted
@@ -73,6 +75,7 @@ type lockRequest struct {
 
 // heldLock is the part of an SDK grant that the CLI uses.
 type heldLock interface {
+	holds() []hold
 	Token() mortise.Token
 	Mode() mortise.Mode
 	Sequencer() string
@@ -109,6 +112,8 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	switch {
 	case r.reserveFor > 0:
 		return nil, s.reserve(ctx, r, opts)
+	case r.set != nil:
+		return s.acquireSet(ctx, r, opts)
 	case r.handle != "" && r.try:
 		take = s.client.TryClaim
 	case r.handle != "":
@@ -136,11 +141,18 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 }
 
 func (s sdkSource) reserve(ctx context.Context, r lockRequest, opts []mortise.AcquireOption) error {
-	reserve := s.client.Reserve
-	if r.try {
-		reserve = s.client.TryReserve
+	var handle string
+	var err error
+	switch {
+	case r.any && r.try:
+		handle, err = s.client.TryReserveAny(ctx, r.set, r.reserveFor, opts...)
+	case r.any:
+		handle, err = s.client.ReserveAny(ctx, r.set, r.reserveFor, opts...)
+	case r.try:
+		handle, err = s.client.TryReserve(ctx, r.name, r.reserveFor, opts...)
+	default:
+		handle, err = s.client.Reserve(ctx, r.name, r.reserveFor, opts...)
 	}
-	handle, err := reserve(ctx, r.name, r.reserveFor, opts...)
 	if err == nil {
 		r.reserved(handle)
 	}
@@ -153,6 +165,8 @@ type sdkGrant struct {
 	*mortise.Grant
 	leaseEnd time.Time // the latest result of Deadline
 }
+
+func (g *sdkGrant) holds() []hold { return []hold{{g.Name(), g.Token()}} }
 
 // Deadline returns the end of the lease. Unlike the SDK's deadline, it does not move when the server ends the hold
 // early, so that the command gets its grace period. It is not safe for concurrent use.
@@ -200,6 +214,9 @@ type acquireFlags struct {
 	owner     string
 	verbose   bool
 	tier      cli.TierFlag
+	any       bool
+
+	otherNames int // the number of names besides the first
 }
 
 const defaultTTL = 10 * time.Second
@@ -305,20 +322,24 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	defer stopCheck()
 	healthErr := make(chan error, 1)
 	go func() { healthErr <- a.warnOfOutages(checkCtx, f, warnings) }()
-	wait, stopWait := context.WithCancelCause(ctx)
-	defer stopWait(nil)
-	nested := cli.Usagef(f.tier.ShowCommand(r.name), "an enclosing 'lock run' holds %s, and locks are not reentrant",
-		r.name)
+	wait, stopWait := context.WithCancel(ctx)
+	defer stopWait()
+	var nested error
 	r.queued = func(q mortise.Queued) {
-		if waitsForItself(a.Environ, r, q.Holder) {
-			stopWait(nested)
+		switch {
+		case r.any:
+			a.reportPoolWait(f, r, q)
 			return
-		}
-		if slices.Contains(enclosingLocks(a.Environ), r.name) {
-			a.Logf("waiting for %s, which an enclosing 'lock run' may hold; locks are not reentrant", r.name)
+		case waitsForItself(a.Environ, r, q):
+			nested = cli.Usagef(f.tier.ShowCommand(q.Name),
+				"an enclosing 'lock run' holds %s, and locks are not reentrant", q.Name)
+			stopWait()
+			return
+		case slices.Contains(enclosingLocks(a.Environ), q.Name):
+			a.Logf("waiting for %s, which an enclosing 'lock run' may hold; locks are not reentrant", q.Name)
 		}
 		if f.verbose {
-			a.Logf("waiting for %s: %d ahead in the queue", r.name, q.Position)
+			a.Logf("waiting for %s: %d ahead in the queue", q.Name, q.Position)
 		}
 	}
 	// Even --try needs a deadline, because the SDK retries while the shard has no leader.
@@ -337,10 +358,10 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 		} else {
 			a.releaseAndClose(src, nil, f.ttl)
 		}
-		if errors.Is(context.Cause(wait), nested) {
+		if nested != nil {
 			return nil, nil, nested
 		}
-		return nil, nil, a.sdkError(err, f, r.name, <-healthErr)
+		return nil, nil, a.sdkError(err, f, r.nameIn(err), <-healthErr)
 	}
 	return src, held, nil
 }
@@ -399,7 +420,11 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 	switch {
 	case errors.As(err, &held), errors.Is(err, mortise.ErrHeld):
 		e.Kind, e.Code = cli.NotAcquired, f.busyCode
-		if f.timeout > 0 {
+		if f.any && f.timeout > 0 { // the holder may be that of the pool's own locks
+			e.Err = fmt.Errorf("lock %s was not acquired within %v", f.subject(name), f.timeout)
+		} else if f.any {
+			e.Err = fmt.Errorf("no lock of the pool is free (%s)", cli.Plural(f.otherNames+1, "name"))
+		} else if f.timeout > 0 {
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
 		} else if held != nil && held.Holder == (mortise.Holder{}) && held.Reservation != nil {
 			e.Err = fmt.Errorf("lock %s is reserved by %q for another %s", name,
@@ -446,16 +471,16 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 				detail, responded = shardCause, true
 			}
 		}
-		e.Err = cli.NoResponseError("lock "+name, at, cli.SimplifyTransportError(detail))
+		e.Err = cli.NoResponseError("lock "+f.subject(name), at, cli.SimplifyTransportError(detail))
 		if responded {
-			e.Err = fmt.Errorf("lock %s: %s", name, detail)
+			e.Err = fmt.Errorf("lock %s: %s", f.subject(name), detail)
 		}
 		e.Kind, e.Next = cli.Unreachable, cli.UnavailableHint(cause, at)
 	case errors.Is(err, context.DeadlineExceeded):
 		e.Kind, e.Code = cli.NotAcquired, f.busyCode
-		e.Err = fmt.Errorf("lock %s was not acquired within %v", name, f.acquireTimeout())
+		e.Err = fmt.Errorf("lock %s was not acquired within %v", f.subject(name), f.acquireTimeout())
 	case errors.Is(err, context.Canceled):
-		e.Kind, e.Err = cli.Interrupted, interrupted(name, err)
+		e.Kind, e.Err = cli.Interrupted, interrupted(f.subject(name), err)
 	}
 	if e.Kind == cli.NotAcquired && f.busyOK {
 		if f.verbose { // cron mails all output, so a skipped run is silent by default
@@ -512,7 +537,7 @@ func (a app) acquireUntilSignal(ctx context.Context, f *acquireFlags, r lockRequ
 	src, held, err := a.acquire(wait, f, r)
 	code := release()
 	if err != nil && code != 0 {
-		return nil, nil, &cli.Error{Kind: cli.Interrupted, Code: code, Err: interrupted(r.name, err)}
+		return nil, nil, &cli.Error{Kind: cli.Interrupted, Code: code, Err: interrupted(f.subject(r.name), err)}
 	}
 	if err == nil && code != 0 {
 		a.liftMinHold(ctx, r, held)

@@ -16,20 +16,33 @@ import (
 func newLockReserve(a app) *cobra.Command {
 	f := &acquireFlags{ttl: defaultTTL}
 	c := &cobra.Command{
-		Use:   "reserve --for DURATION NAME",
+		Use:   "reserve --for DURATION {NAME | --any NAME...}",
 		Short: "Reserve a lock for other processes, and print the handle",
-		Long: cli.Example(`mortise lock reserve --for 2h staging`) +
+		Long: cli.Example(`
+			mortise lock reserve --for 2h staging
+			mortise lock reserve --for 48h --value release-freeze production
+			mortise lock reserve --for 30m --any device/1 device/2 device/3`) +
 			`Waits for the lock, reserves it, and prints a handle for 'lock run --claim', 'lock
 extend', 'lock unreserve' and the SDKs. The lock stays unavailable to others until the
 reservation is ended or expires. See docs/use/reservations.md.
+
+With --any, it reserves one of at most 1000 names, and prints that name to standard
+error. A command under 'lock run --claim' has the name in MORTISE_LOCK.
 ` + cli.ExitCodes(69, 75, 77),
-		Args: cli.ExactArgs(1, "one name"),
+		Args: func(cmd *cobra.Command, args []string) error {
+			if f.any {
+				return nil // setRequest checks the number
+			}
+			return cli.ExactArgs(1, "one name, or several with --any")(cmd, args)
+		},
 	}
 	f.addWait(c)
+	f.addAny(c)
+	c.Flags().StringVar(&f.value, "value", "", "text that others see while the lock is reserved, at most 1 KiB")
 	duration := addDuration(c)
 	a.Complete(c, a.LockNames)
 	c.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := f.request(cmd, args[0])
+		r, err := f.setRequest(cmd, args)
 		if err != nil {
 			return err
 		}
@@ -42,6 +55,9 @@ reservation is ended or expires. See docs/use/reservations.md.
 		}
 		if err != nil && handle != "" {
 			a.undoReserve(cmd.Context(), handle)
+		} else if err == nil && f.any {
+			name, _ := reservedName(handle) // the SDK has made the handle
+			a.Logf("reserved %s", name)
 		}
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -30,6 +31,7 @@ type runFlags struct {
 
 func (f *runFlags) add(c *cobra.Command) {
 	f.acquireFlags.add(c)
+	f.addAny(c)
 	fl := c.Flags()
 	fl.StringVar(&f.claim, "claim", "", "claim the reservation with this `handle`, which replaces NAME")
 	fl.BoolVar(&f.endReservation, "end-reservation", false, "with --claim, end the reservation if the command succeeds")
@@ -38,8 +40,8 @@ func (f *runFlags) add(c *cobra.Command) {
 
 const claimUsage = "mortise lock run --claim HANDLE -- COMMAND"
 
-// request validates the flags and builds the request. A claim ignores name.
-func (f *runFlags) request(cmd *cobra.Command, name string) (r lockRequest, err error) {
+// request validates the flags and builds the request. A claim has no names.
+func (f *runFlags) request(cmd *cobra.Command, names []string) (r lockRequest, err error) {
 	switch claims := cmd.Flags().Changed("claim"); {
 	case f.liftOnFailure && f.minHold == 0:
 		err = cli.Usagef("mortise lock run --min-hold 30s NAME -- COMMAND", "--lift-on-failure requires --min-hold")
@@ -47,13 +49,16 @@ func (f *runFlags) request(cmd *cobra.Command, name string) (r lockRequest, err 
 		err = cli.Usagef(claimUsage, "--end-reservation requires --claim")
 	case claims && (f.shared || f.permits != "" || f.tier.Tier == mortise.Fast || f.lockDelay > 0 || f.minHold > 0):
 		err = cli.Usagef(claimUsage, "--claim requires a strict, exclusive lock without --lock-delay or --min-hold")
+	case claims && f.any:
+		err = cli.Usagef(claimUsage, "--claim and --any are mutually exclusive")
 	case claims:
-		name, err = reservedName(f.claim)
+		names = make([]string, 1)
+		names[0], err = reservedName(f.claim)
 	}
 	if err != nil {
 		return r, err
 	}
-	r, err = f.acquireFlags.request(cmd, name)
+	r, err = f.setRequest(cmd, names)
 	r.handle = f.claim
 	return r, err
 }
@@ -63,7 +68,7 @@ func newLockRun(a app) *cobra.Command {
 	var grace, maxHold, maxSuspend time.Duration
 	var allowDaemons bool
 	c := &cobra.Command{
-		Use:   "run [flags] NAME -- COMMAND [ARGUMENTS]",
+		Use:   "run [flags] NAME... -- COMMAND [ARGUMENTS]",
 		Short: "Run a command while holding a lock",
 		Long: cli.Example(`
 			mortise lock run invoice/7 -- ./pay.sh
@@ -71,6 +76,8 @@ func newLockRun(a app) *cobra.Command {
 			mortise lock run --try --min-hold 30s -E 0 cron/report -- ./report.sh
 			mortise lock run --max-suspend 5m reindex -- ./reindex.sh
 			mortise lock run --claim "$HANDLE" -- ./deploy.sh
+			mortise lock run account/7 account/9 -- ./transfer.sh
+			mortise lock run --any device/1 device/2 device/3 -- ./test.sh
 			mortise lock run --permits 2/10 gpu -- ./train
 			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
 			`Acquires the lock, runs the command without a shell, and releases the lock when the
@@ -81,9 +88,14 @@ is the command's, or 128 + n if signal n killed it. The command's environment in
   MORTISE_LOCK           the lock name
   MORTISE_TOKEN          the fencing token; pass it to the protected store
   MORTISE_SEQUENCER      the name, mode and token as one string
+  MORTISE_TOKENS         one line for each lock: the token, a space and the name
   MORTISE_FENCED         true, or false with --tier fast
   MORTISE_DEADLINE_FILE  a file whose modification time is the lease deadline
   MORTISE_OUTER_LOCKS    in a nested run, the enclosing runs' locks, one per line
+
+With several names, at most 1000, it holds all of them, and the loss of any stops the
+command. MORTISE_LOCK, MORTISE_TOKEN and MORTISE_SEQUENCER are then unset. With --any,
+it holds one of the names, which is in MORTISE_LOCK. See docs/use/sets.md.
 
 If the lease cannot be renewed, the command and its descendants are stopped before
 the lock can be granted again: TERM to the command at the deadline minus --grace, TERM
@@ -94,17 +106,8 @@ first, so use that tier only to avoid duplicate work.
 docs/use/cli.md explains signals, background processes, outages and periodic jobs.
 ` + cli.ExitCodes(66, 69, 75, 77, 80, 125, 126, 127),
 		Args: func(cmd *cobra.Command, args []string) error {
-			if len(commandOf(cmd, args)) == 0 {
-				if cmd.Flags().Changed("claim") {
-					return cli.Usagef(claimUsage, "with --claim, mortise lock run takes only -- and a command")
-				}
-				next := "mortise lock run NAME -- COMMAND"
-				if len(args) > 1 && cmd.ArgsLenAtDash() < 0 {
-					next = "mortise lock run " + args[0] + " -- " + strings.Join(args[1:], " ")
-				}
-				return cli.Usagef(next, "mortise lock run takes one name, then -- and a command")
-			}
-			return nil
+			_, _, err := f.operands(cmd, args)
+			return err
 		},
 	}
 	c.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
@@ -128,7 +131,8 @@ docs/use/cli.md explains signals, background processes, outages and periodic job
 	c.Flags().BoolVar(&allowDaemons, "allow-daemons", false,
 		"release the lock when the command exits, and leave its background processes running")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := f.request(cmd, args[0])
+		names, argv, _ := f.operands(cmd, args) // Args has checked them
+		r, err := f.request(cmd, names)
 		if !cmd.Flags().Changed("grace") {
 			grace = min(2*time.Second, f.ttl/4)
 		}
@@ -145,25 +149,34 @@ docs/use/cli.md explains signals, background processes, outages and periodic job
 		}
 		r.maxSuspend = maxSuspend
 		o := supervise.Options{Grace: grace, MaxHold: maxHold, MaxSuspend: maxSuspend, AllowDaemons: allowDaemons}
-		return a.lockRun(cmd.Context(), f, r, commandOf(cmd, args), o)
+		return a.lockRun(cmd.Context(), f, r, argv, o)
 	}
 	return c
 }
 
-// commandOf returns the command in the arguments "NAME -- COMMAND" or "-- NAME -- COMMAND", or nil. A claim has no
-// name.
-func commandOf(cmd *cobra.Command, args []string) []string {
+// operands splits the arguments "NAME... -- COMMAND", or "-- NAME -- COMMAND" for a name that starts with a dash. A
+// claim has no name.
+func (f *runFlags) operands(cmd *cobra.Command, args []string) (names, argv []string, _ error) {
+	next := "mortise lock run NAME -- COMMAND"
 	switch dash := cmd.ArgsLenAtDash(); {
 	case cmd.Flags().Changed("claim"):
-		if dash == 0 {
-			return args
+		if dash != 0 || len(args) == 0 {
+			return nil, nil, cli.Usagef(claimUsage, "with --claim, mortise lock run takes only -- and a command")
 		}
-	case dash == 1:
-		return args[1:]
-	case dash == 0 && len(args) > 1 && args[1] == "--":
-		return args[2:]
+		return nil, args, nil
+	case dash > 0 && dash < len(args):
+		return args[:dash], args[dash:], nil
+	case dash < 0 && len(args) > 1 && !f.any:
+		next = "mortise lock run " + args[0] + " -- " + strings.Join(args[1:], " ")
+	case f.any:
+		next = "mortise lock run --any NAME... -- COMMAND"
+	case dash == 0 && len(args) > 2 && args[1] == "--":
+		return args[:1], args[2:], nil
+	case dash == 0 && slices.Index(args, "--") > 1: // the names may be missing, and the command have a -- of its own
+		return nil, nil, cli.Usagef("mortise lock run NAME... -- COMMAND",
+			"only one name can follow a leading --; put several names before the first --")
 	}
-	return nil
+	return nil, nil, cli.Usagef(next, "mortise lock run takes 1 to %d names, then -- and a command", maxNames)
 }
 
 func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []string, o supervise.Options) error {
@@ -195,11 +208,10 @@ func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []str
 	cmd := exec.Command(path, argv[1:]...)
 	cmd.Args[0] = argv[0]
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, asFile(a.Out), stderr
-	cmd.Env = append(commandEnvironment(a.Environ, r.name),
-		fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer(),
+	cmd.Env = append(commandEnvironment(a.Environ, held.Sequencer(), held.holds()...),
 		fmt.Sprintf("MORTISE_FENCED=%t", r.fastTTL == 0))
 	if !o.AllowDaemons { // a daemon may wait for this lock, because the release does not wait for the daemon
-		cmd.Env = withEnclosingHold(cmd.Env, r.name, held.Token())
+		cmd.Env = withEnclosingHolds(cmd.Env, held.holds())
 	}
 	if deadlines != "" {
 		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
@@ -235,7 +247,11 @@ func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []str
 		if cause == nil {
 			cause = errors.New(res.Stop.String())
 		}
-		return lostError(r.name, "was lost and the command stopped", cause, f.tier)
+		name := r.nameIn(cause)
+		if r.any {
+			name = held.holds()[0].name
+		}
+		return lostError(name, "was lost and the command stopped", cause, f.tier)
 	}
 }
 

@@ -95,8 +95,11 @@ func TestNestedRunWarns(t *testing.T) {
 	if _, err := server.Client("outer").Lock(t.Context(), "x"); err != nil {
 		t.Fatal(err)
 	}
-	outer := commandEnvironment(nil, "x")
-	for _, environ := range [][]string{outer, commandEnvironment(commandEnvironment(outer, "y"), "z")} {
+	x, y, z := hold{name: "x"}, hold{name: "y"}, hold{name: "z"}
+	outer, set := commandEnvironment(nil, "", x), commandEnvironment(nil, "", x, y)
+	for _, environ := range [][]string{
+		outer, commandEnvironment(commandEnvironment(outer, "", y), "", z), set, commandEnvironment(set, "", z),
+	} {
 		awaitMessage(t, envOf(t, server, environ...), "lock run x -- true", "not reentrant")
 	}
 }

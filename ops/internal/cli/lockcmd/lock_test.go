@@ -49,6 +49,8 @@ var errLeaseExpired = errors.New("lease expired")
 
 func (g *unresponsiveCluster) acquire(context.Context, lockRequest) (heldLock, error) { return g, nil }
 
+func (g *unresponsiveCluster) holds() []hold { return []hold{{"x", 7}} }
+
 func (g *unresponsiveCluster) Token() mortise.Token { return 7 }
 
 func (g *unresponsiveCluster) Mode() mortise.Mode { return mortise.Exclusive }
@@ -293,7 +295,8 @@ func TestNameThatStartsWithDash(t *testing.T) {
 	if err := c.ParseFlags([]string{"--", "-x", "--", "true", "--", "a"}); err != nil {
 		t.Fatal(err)
 	}
-	if args := c.Flags().Args(); c.Args(c, args) != nil || strings.Join(commandOf(c, args), " ") != "true -- a" {
-		t.Errorf("got the command %q, and the error %v", commandOf(c, args), c.Args(c, args))
+	_, argv, err := new(runFlags).operands(c, c.Flags().Args())
+	if err != nil || strings.Join(argv, " ") != "true -- a" {
+		t.Errorf("got the command %q, and the error %v", argv, err)
 	}
 }

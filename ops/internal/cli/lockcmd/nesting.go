@@ -9,8 +9,12 @@ import (
 )
 
 const (
-	lockVariable = "MORTISE_LOCK="
-	// outerLocksVariable has the locks of the runs that enclose the one of lockVariable, one name per line.
+	lockVariable      = "MORTISE_LOCK="
+	tokenVariable     = "MORTISE_TOKEN="
+	sequencerVariable = "MORTISE_SEQUENCER="
+	// tokensVariable has the holds of the innermost run, one per line.
+	tokensVariable = "MORTISE_TOKENS="
+	// outerLocksVariable has the locks of the runs that enclose the one of tokensVariable, one name per line.
 	outerLocksVariable = "MORTISE_OUTER_LOCKS="
 	// holdsVariable has the holds that last until the processes with this environment have exited, one per line.
 	holdsVariable = "MORTISE_ENCLOSING_HOLDS="
@@ -23,6 +27,12 @@ func enclosingLocks(environ []string) (names []string) {
 		for _, variable := range []string{outerLocksVariable, lockVariable} {
 			if value, ok := strings.CutPrefix(entry, variable); ok {
 				names = append(names, strings.Split(value, "\n")...)
+			}
+		}
+		if value, ok := strings.CutPrefix(entry, tokensVariable); ok {
+			for line := range strings.SplitSeq(value, "\n") {
+				_, name, _ := strings.Cut(line, " ")
+				names = append(names, name)
 			}
 		}
 	}
@@ -39,20 +49,33 @@ func enclosingHolds(environ []string) []string {
 	return nil
 }
 
-func holdLine(name string, token mortise.Token) string { return fmt.Sprintf("%d %s", token, name) }
+// hold identifies a grant.
+type hold struct {
+	name  string
+	token mortise.Token
+}
 
-// withEnclosingHold returns a copy of environ with one more hold in holdsVariable.
-func withEnclosingHold(environ []string, name string, token mortise.Token) []string {
-	holds := append(enclosingHolds(environ), holdLine(name, token))
+func (h hold) line() string { return fmt.Sprintf("%d %s", h.token, h.name) }
+
+func holdLines(holds []hold) (lines []string) {
+	for _, h := range holds {
+		lines = append(lines, h.line())
+	}
+	return lines
+}
+
+// withEnclosingHolds returns a copy of environ with more holds in holdsVariable.
+func withEnclosingHolds(environ []string, added []hold) []string {
+	holds := append(enclosingHolds(environ), holdLines(added)...)
 	isOld := func(entry string) bool { return strings.HasPrefix(entry, holdsVariable) }
 	return append(slices.DeleteFunc(slices.Clone(environ), isOld), holdsVariable+strings.Join(holds, "\n"))
 }
 
 // waitsForItself reports whether a holder of the requested lock is an enclosing run whose hold alone blocks the
 // request. Gateways do not reveal the token of a fast lock, so it is false in that tier.
-func waitsForItself(environ []string, r lockRequest, holder mortise.Holder) bool {
-	switch {
-	case !slices.Contains(enclosingHolds(environ), holdLine(r.name, holder.Token)):
+func waitsForItself(environ []string, r lockRequest, q mortise.Queued) bool {
+	switch holder := q.Holder; {
+	case !slices.Contains(enclosingHolds(environ), hold{q.Name, holder.Token}.line()):
 		return false
 	case holder.Mode == mortise.Counted:
 		return holder.Permits+r.permits.Take > r.permits.Of
@@ -61,15 +84,22 @@ func waitsForItself(environ []string, r lockRequest, holder mortise.Holder) bool
 	}
 }
 
-// commandEnvironment returns a copy of environ for a command that runs under the named lock.
-func commandEnvironment(environ []string, name string) []string {
+// commandEnvironment returns a copy of environ for a command that runs under the holds. With several holds, the
+// variables that describe one hold are unset, because a token fences only its own name.
+func commandEnvironment(environ []string, sequencer string, holds ...hold) []string {
+	replaced := []string{
+		lockVariable, tokenVariable, sequencerVariable, tokensVariable, outerLocksVariable, deadlineVariable,
+	}
 	env := slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
-		return strings.HasPrefix(entry, lockVariable) || strings.HasPrefix(entry, outerLocksVariable) ||
-			strings.HasPrefix(entry, deadlineVariable)
+		return slices.ContainsFunc(replaced, func(variable string) bool { return strings.HasPrefix(entry, variable) })
 	})
 	if outer := enclosingLocks(environ); len(outer) > 0 {
 		slices.Sort(outer)
 		env = append(env, outerLocksVariable+strings.Join(slices.Compact(outer), "\n"))
 	}
-	return append(env, lockVariable+name)
+	if len(holds) == 1 {
+		env = append(env, lockVariable+holds[0].name, fmt.Sprintf("%s%d", tokenVariable, holds[0].token),
+			sequencerVariable+sequencer)
+	}
+	return append(env, tokensVariable+strings.Join(holdLines(holds), "\n"))
 }

@@ -1,0 +1,225 @@
+package lockcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/supervise"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/spf13/cobra"
+)
+
+// Limits of the names of one command line.
+const (
+	maxNames = mortise.MaxLockAnyNames
+	// maxHeldBytes bounds the names that a command receives together. Linux limits a variable to 128 KiB.
+	maxHeldBytes = 64 << 10
+)
+
+// addAny adds the flag that turns the names into a pool.
+func (f *acquireFlags) addAny(c *cobra.Command) {
+	c.Flags().BoolVar(&f.any, "any", false, "take any one of the names, in arrival order")
+}
+
+// setRequest is like request for one or more names.
+func (f *acquireFlags) setRequest(cmd *cobra.Command, names []string) (lockRequest, error) {
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	help := cmd.CommandPath() + " --help"
+	if len(names) == 0 || len(names) > maxNames {
+		return lockRequest{}, cli.Usagef(help, "%s takes 1 to %d distinct names, got %d",
+			cmd.CommandPath(), maxNames, len(names))
+	}
+	r, err := f.request(cmd, names[0])
+	for _, name := range names[1:] {
+		err = cmp.Or(err, rejectHandle(cmd, name))
+	}
+	if err != nil || len(names) == 1 && !f.any {
+		return r, err
+	}
+	switch size := len(strings.Join(names, "")); {
+	case f.shared || f.permits != "":
+		return r, cli.Usagef(help, "--shared and --permits require one name, without --any")
+	case f.any && f.tier.Tier == mortise.Fast:
+		return r, cli.Usagef(help, "--any requires the strict tier")
+	case !f.any && size > maxHeldBytes:
+		return r, cli.Usagef(help, "the names must have at most %d bytes together, got %d", maxHeldBytes, size)
+	}
+	r.set, r.any, f.otherNames = names, f.any, len(names)-1
+	return r, nil
+}
+
+// subject returns the words by which a message refers to name, and to the other names of the command line.
+func (f *acquireFlags) subject(name string) string {
+	switch {
+	case f.otherNames == 0:
+		return name
+	case f.any:
+		return name + " or " + cli.Plural(f.otherNames, "other")
+	}
+	return name + " and " + cli.Plural(f.otherNames, "other")
+}
+
+// nameIn returns the requested name that is busy or lost according to err, and otherwise the first name.
+func (r lockRequest) nameIn(err error) string {
+	if held, ok := errors.AsType[*mortise.HeldError](err); ok && slices.Contains(r.set, held.Name) {
+		return held.Name
+	}
+	if lost, ok := errors.AsType[*mortise.LostError](err); ok && slices.Contains(r.set, lost.Name) {
+		return lost.Name
+	}
+	return r.name
+}
+
+// reportPoolWait prints the messages for a request with --any that has joined a queue. An enclosing run can only keep
+// it waiting for ever by holding every name.
+func (a app) reportPoolWait(f *acquireFlags, r lockRequest, q mortise.Queued) {
+	enclosing := enclosingLocks(a.Environ)
+	if !slices.ContainsFunc(r.set, func(name string) bool { return !slices.Contains(enclosing, name) }) {
+		a.Logf("waiting for %s, all of which an enclosing 'lock run' may hold; locks are not reentrant",
+			f.subject(r.name))
+	}
+	if f.verbose {
+		a.Logf("waiting for %s: %d ahead in the queue", f.subject(r.name), q.Position)
+	}
+}
+
+// acquireSet acquires all names of r.set, or one of them if r.any is set.
+func (s sdkSource) acquireSet(ctx context.Context, r lockRequest, opts []mortise.AcquireOption) (heldLock, error) {
+	switch {
+	case r.any:
+		take := s.client.LockAny
+		if r.try {
+			take = s.client.TryLockAny
+		}
+		g, err := take(ctx, r.set, opts...)
+		if err != nil {
+			return nil, err
+		}
+		return &sdkGrant{Grant: g}, nil
+	case r.try:
+		return s.tryAll(ctx, r, opts)
+	}
+	grants, err := s.client.LockAll(ctx, r.set, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return newGrantSet(grants.All()), nil
+}
+
+// tryAll acquires all names without joining a queue. It tries the first name alone, because hosts that start the same
+// job together could otherwise each get a part of the names, and all fail.
+func (s sdkSource) tryAll(ctx context.Context, r lockRequest, opts []mortise.AcquireOption) (heldLock, error) {
+	first, err := s.client.TryLock(ctx, r.set[0], opts...)
+	if err != nil {
+		return nil, err
+	}
+	grants := make([]*mortise.Grant, len(r.set))
+	grants[0] = first
+	err = concurrently(len(grants)-1, func(i int) (err error) {
+		grants[i+1], err = s.client.TryLock(ctx, r.set[i+1], opts...)
+		return err
+	})
+	held := newGrantSet(slices.DeleteFunc(grants, func(g *mortise.Grant) bool { return g == nil }))
+	if err == nil {
+		return held, nil
+	}
+	undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	if r.minHold > 0 {
+		if _, liftErr := held.SetMinHold(undo, 0); liftErr != nil {
+			return nil, fmt.Errorf("the locks were not all acquired, and some may keep their minimum hold: %w", liftErr)
+		}
+	}
+	_ = held.Release(undo) // the locks otherwise end with the session
+	return nil, err
+}
+
+// concurrently calls f for 0 to n-1, and returns the error of the lowest argument.
+func concurrently(n int, f func(int) error) error {
+	errs := make([]error, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() { errs[i] = f(i) })
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}
+
+// grantSet is the heldLock of several names. It is valid while all its grants are. Unlike [mortise.Grants], it becomes
+// valid again after a suspension.
+type grantSet struct {
+	*sdkGrant // the first, for the methods that concern one name
+	grants    []*sdkGrant
+	lost      chan struct{}
+}
+
+func newGrantSet(grants []*mortise.Grant) *grantSet {
+	s := &grantSet{lost: make(chan struct{})}
+	lose := sync.OnceFunc(func() { close(s.lost) })
+	for _, g := range grants {
+		s.grants = append(s.grants, &sdkGrant{Grant: g})
+		context.AfterFunc(g.Context(), lose)
+	}
+	s.sdkGrant = s.grants[0]
+	return s
+}
+
+func (s *grantSet) holds() (all []hold) {
+	for _, g := range s.grants {
+		all = append(all, g.holds()...)
+	}
+	return all
+}
+
+// Deadline returns the earliest deadline.
+func (s *grantSet) Deadline() time.Time {
+	earliest := s.grants[0].Deadline()
+	for _, g := range s.grants[1:] {
+		if d := g.Deadline(); d.Before(earliest) {
+			earliest = d
+		}
+	}
+	return earliest
+}
+
+// Err returns a final error in preference to a suspension.
+func (s *grantSet) Err() (suspended error) {
+	for _, g := range s.grants {
+		if err := g.Err(); errors.Is(err, supervise.ErrSuspended) {
+			suspended = err
+		} else if err != nil {
+			return err
+		}
+	}
+	return suspended
+}
+
+func (s *grantSet) Lost() <-chan struct{} { return s.lost }
+
+func (s *grantSet) Denial() (err error) {
+	for _, g := range s.grants {
+		err = cmp.Or(err, g.Denial())
+	}
+	return err
+}
+
+func (s *grantSet) Release(ctx context.Context) error {
+	return concurrently(len(s.grants), func(i int) error { return s.grants[i].Release(ctx) })
+}
+
+// SetMinHold changes the minimum hold of every name, and reports whether any was still running.
+func (s *grantSet) SetMinHold(ctx context.Context, d time.Duration) (bool, error) {
+	running := make([]bool, len(s.grants))
+	err := concurrently(len(s.grants), func(i int) (err error) {
+		running[i], err = s.grants[i].SetMinHold(ctx, d)
+		return err
+	})
+	return slices.Contains(running, true), err
+}
