@@ -56,7 +56,7 @@ type Replica struct {
 // Accounts share the queues and tables by the rule of package share. In each queue, the requests that renew or free
 // locks have a second budget of the same size.
 type Limits struct {
-	// QueuedBytes bounds the strict requests that wait for a later step. Fast operations get another quarter of it.
+	// QueuedBytes bounds the requests of both tiers that wait for a later step.
 	// Default: 16 MiB.
 	QueuedBytes int
 	// PendingCommands and PendingBytes bound a shard's admitted but unapplied commands. Default: 32,768 and 16 MiB.
