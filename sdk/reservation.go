@@ -17,13 +17,14 @@ type Reservation struct {
 	Handle     string        // for [Client.Claim] and [Client.Unreserve]
 	ClientName string        // the Config.ClientName of the client that has made it
 	Remaining  time.Duration // until it expires, unless a claim extends it
+	Value      string        // the [WithValue] of the reserve, or an admin's value; empty in [Client.List]
 }
 
 func reservationFromProto(r *lockv1.Reservation) *Reservation {
 	if r == nil {
 		return nil
 	}
-	return &Reservation{r.Handle, r.Client, time.Duration(r.RemainingMs) * time.Millisecond}
+	return &Reservation{r.Handle, r.Client, time.Duration(r.RemainingMs) * time.Millisecond, r.Value}
 }
 
 // Reserve waits for an exclusive lock as [Client.Lock] does, and reserves it for d, which must be positive and at most

@@ -176,7 +176,11 @@ func (m *Machine) setParams(h uint32, c *Command) {
 	if c.Provisional {
 		a.bits |= flagProvisional
 	}
-	m.setOptions(h, newAcquireOptions(c.Options))
+	o := newAcquireOptions(c.Options)
+	if c.KeepsValue {
+		o.reservedValue = c.Options.ReservedValue()
+	}
+	m.setOptions(h, o)
 	m.setFingerprint(h, fingerprintOf(c))
 }
 

@@ -14,6 +14,7 @@ type Options string
 const (
 	optionLockDelay = 1
 	optionMinHold   = 2
+	optionValue     = 3
 	optionKey       = 4
 	optionClaim     = 5
 )
@@ -29,6 +30,7 @@ type parsedOptions struct {
 	lockDelay, minHold int64  // ns
 	key                uint64 // of a reservation
 	claim              Token
+	value              string
 	valueBytes         int
 	clusterVersion     uint32
 	malformed          bool
@@ -57,6 +59,8 @@ func (o Options) parse() (p parsedOptions) {
 			p.lockDelay = fromMillis(n)
 		case optionMinHold:
 			p.minHold = fromMillis(n)
+		case optionValue:
+			p.value = text
 		case optionKey:
 			p.key = n
 		case optionClaim:
@@ -107,6 +111,9 @@ type acquireOptions struct {
 	minHold    int64  // ns from the grant; as requested unless minHoldVaries
 	minHoldSeq uint64 // of the last KindSetMinHold
 	reserver   string // for a claim, the client that made the reservation
+	// reservedValue is the value of the reservation that the acquire makes or claims. It is independent of the
+	// requested value, which belongs to the hold.
+	reservedValue string
 }
 
 // minHoldVaries reports whether minHold can differ from the requested one.
@@ -125,6 +132,10 @@ func (o acquireOptions) valid(k recordKind, mode Mode, age int64) bool {
 		claim && ValidateClient(o.reserver) != nil {
 		return false
 	}
+	if o.reservedValue != "" && (o.requested.parse().key == 0 || len(o.reservedValue) > MaxOptions) {
+		return false
+	}
+	o.reservedValue = ""
 	if o == newAcquireOptions(o.requested) {
 		return true
 	}
@@ -147,7 +158,7 @@ func (m *Machine) setOptions(h uint32, o acquireOptions) {
 		return
 	}
 	o.requested = Options(strings.Clone(string(o.requested))) // it shares memory with a log entry or a snapshot chunk
-	o.reserver = strings.Clone(o.reserver)
+	o.reserver, o.reservedValue = strings.Clone(o.reserver), strings.Clone(o.reservedValue)
 	m.options.Set(&m.cow, h, o)
 	a := m.acqs.Mut(&m.cow, h)
 	if o == (acquireOptions{}) {
@@ -171,7 +182,7 @@ func (m *Machine) countOptions(r *regRec, h uint32, sign int) {
 		m.valueBytes += bytes
 	}
 	if o.requested.parse().key != 0 {
-		m.usage.reserving.add(AccountOf(r.session, r.client), sign)
+		m.usage.reserving.add(AccountOf(r.session, r.client), o.reservedValue, sign)
 	}
 	m.longestLockDelay = max(m.longestLockDelay, o.requested.LockDelay())
 	if a.state() == acqGranted && o.minHold > 0 {

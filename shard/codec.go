@@ -120,11 +120,8 @@ func (c *coder) command(x *Command) {
 		c.uvarint32(&x.Limit)
 		c.varint(&x.Wait)
 		c.flag(&x.Poll)
-		c.text((*string)(&x.Options))
-		c.flags(&x.Provisional, &x.ClaimsUnowned)
-		if c.reading && x.Options.hasUnknown() {
-			c.fail("unknown option of an acquire: run the build that wrote it, or a newer one")
-		}
+		c.options(&x.Options)
+		c.flags(&x.Provisional, &x.ClaimsUnowned, &x.KeepsValue)
 	case KindConfirm:
 		c.sessionHeader(x)
 		c.id(&x.Acquire)
@@ -172,6 +169,14 @@ func (c *coder) command(x *Command) {
 		c.uvarint((*uint64)(&x.Token))
 		c.text(&x.Actor)
 		c.text(&x.Comment)
+	case KindTakeOver:
+		c.text(&x.Name)
+		c.uvarint((*uint64)(&x.Token))
+		c.options(&x.Options)
+		c.text(&x.Client)
+		c.uvarint((*uint64)(&x.Owner))
+		c.text(&x.Actor)
+		c.text(&x.Comment)
 	case KindRaiseToken:
 		c.uvarint((*uint64)(&x.Token))
 	case KindCheckpoint:
@@ -185,6 +190,13 @@ func (c *coder) command(x *Command) {
 		c.migration(x.Kind, x.Migration)
 	default:
 		c.fail(fmt.Sprintf("unknown command kind %d: run the build that wrote it, or a newer one", x.Kind))
+	}
+}
+
+func (c *coder) options(x *Options) {
+	c.text((*string)(x))
+	if c.reading && x.hasUnknown() {
+		c.fail("unknown option of an acquire: run the build that wrote it, or a newer one")
 	}
 }
 

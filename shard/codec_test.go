@@ -12,7 +12,7 @@ func sampleBatch() Batch {
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
 		{
 			Kind: KindAcquire, Registration: 1, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
-			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, Provisional: true,
+			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, Provisional: true, KeepsValue: true,
 			Options: testOptions{lockDelay: 5e6, minHold: 6e6, value: "v"}.encode(),
 		},
 		{Kind: KindConfirm, Registration: 1, Acquire: id, Name: "n", Token: 9},
@@ -39,6 +39,10 @@ func sampleBatch() Batch {
 		{Kind: KindDropIdle, Registration: 1},
 		{Kind: KindEndLockDelay, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},
+		{
+			Kind: KindTakeOver, Name: "n", Token: 7, Client: "c", Owner: 8, Actor: "op", Comment: "incident",
+			Options: testOptions{minHold: 6e6, key: 5, value: "v"}.encode(),
+		},
 		{Kind: KindCheckpoint, Checkpoints: []Checkpoint{{1, 2, 3}, {4, 5, -6}}},
 		{Kind: KindRaiseToken, Token: 1 << 50},
 		{Kind: KindBeginMigration, Migration: &Migration{ID: 1, Peer: 2}},

@@ -12,7 +12,7 @@ type Command struct {
 	// Nonce tells copies of a client apart in KindAcquire, KindCancel and KindClose; see nonce.go.
 	Nonce uint64
 
-	// Parameters of KindAcquire. KindSetLimit also uses Limit.
+	// Parameters of KindAcquire. KindSetLimit also uses Limit, and KindTakeOver has its reservation in Options.
 	Mode    Mode
 	Permits uint32
 	Limit   uint32
@@ -23,12 +23,15 @@ type Command struct {
 	Provisional bool
 	// ClaimsUnowned lets a claim take a reservation that was made before access control was enabled.
 	ClaimsUnowned bool
+	// KeepsValue gives the value in Options to the reservation that the acquire makes.
+	KeepsValue bool
 
 	// Token selects the hold for KindConfirm, KindRelease, KindSetMinHold and KindForceRelease (where 0 selects all
 	// holds). For KindEndLockDelay it is the token of the hold that started the delay. For KindRaiseToken it is the
-	// counter's least value.
+	// counter's least value. For KindTakeOver it is the token of the reservation to replace.
 	Token Token
 	// Owner, if not 0, restricts a KindRelease by token or a KindSetMinHold to the holds of that owner's sessions.
+	// For KindTakeOver, Owner and Client are those of the new reservation.
 	Owner Owner
 	// For KindSetMinHold, the minimum hold ends after MinHoldLeft ns. MinHoldSeq orders the commands of one grant.
 	MinHoldLeft int64
@@ -45,7 +48,7 @@ type Command struct {
 	Term  uint64
 
 	// Reason is ReasonRevoked if a KindClose is a revocation. Actor and Comment are the audit fields of
-	// KindClose and KindForceRelease; they are reported to the sessions that lose holds.
+	// KindClose, KindForceRelease and KindTakeOver; they are reported to the sessions that lose holds.
 	Reason  Reason
 	Actor   string
 	Comment string
@@ -98,7 +101,7 @@ type Result struct {
 	LimitValue uint64
 	// NumEnded is the number of holds that a cancel, close, expiry or forced release ended.
 	NumEnded int
-	// EndedHolds lists up to MaxHoldersShown of the holds that KindForceRelease ended.
+	// EndedHolds lists up to MaxHoldersShown of the holds that KindForceRelease or KindTakeOver ended.
 	EndedHolds []HolderView
 	// MinHoldEnded is set if KindForceRelease ended the minimum hold of an ended hold.
 	MinHoldEnded bool
@@ -114,6 +117,8 @@ type Result struct {
 	Shard ID
 	// Migration is set for migration commands and KindAssign.
 	Migration *MigrationResult
+	// TakeOver is set if a KindTakeOver succeeded.
+	TakeOver *TakeOverResult
 }
 
 // EventKind is the kind of an event.

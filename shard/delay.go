@@ -4,7 +4,7 @@ package shard
 // whichever ends later. docs/internals/minimum-hold.md explains why failovers and migrations cannot shorten it.
 type delay struct {
 	until int64 // leader time; 0: no delay
-	token Token // of the ended hold
+	token Token // of the ended hold, or of a take-over
 	// minHold is the final part of the delay, in ns, that is due only to a minimum hold. A forced release removes it.
 	// Only exclusive holds have one, so the lock has no holder while it is not 0.
 	minHold int64

@@ -19,7 +19,7 @@
 //	mode.go                           lock modes and their compatibility
 //	lock_table.go, queue_index.go     holders and wait queues
 //	delay.go                          lock-delays and minimum holds
-//	reservation.go                    minimum holds that other sessions can claim
+//	reservation.go                    minimum holds that other sessions can claim, and their take-over
 //	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
 //	nonce.go                          copies of a client
@@ -61,8 +61,8 @@
 //     permits held do not exceed that limit. KindSetLimit overrides the stated limits and evicts no holder. After a
 //     KindSetLimit, the permits held may therefore exceed the limit, and the only rule is that no new grant exceeds the
 //     new limit.
-//  3. Each grant takes the next value of the shard's token counter, which never decreases. A lock's holds are listed in
-//     token order.
+//  3. Each grant and each take-over takes the next value of the shard's token counter, which never decreases. A lock's
+//     holds are listed in token order.
 //  4. Queues are in log order. The first waiter of a queue is never grantable, because the entry that makes a waiter
 //     grantable also grants the lock to that waiter.
 //  5. A lock with one exclusive hold and no waiters is the common case, and needs only a small record. Every other lock
@@ -100,7 +100,8 @@
 //     has no record.
 //  18. While a reservation runs, its lock is granted only to claims that have its token, key and owner, if it has an
 //     owner. No other claim is ever granted. Neither the start nor the end of a claim changes the reservation's end or
-//     the lock's queue, except that a forced release ends the reservation.
+//     the lock's queue, except that a forced release ends the reservation. A take-over replaces the reservation, ends
+//     the hold under it, and leaves the queue unchanged.
 //  19. If a registration has a nonce, none of its holds and waits has another nonce. If a migration merges different
 //     nonces, no acquire with a nonce succeeds until all those holds and waits have ended.
 //

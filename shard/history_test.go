@@ -353,7 +353,7 @@ func (h *history) compareReads() {
 			want.Mode, want.Limit, want.Waiters = l.mode(), l.limit, len(l.queue)
 			want.Delayed = max(0, l.delayUntil-mo.time)
 			if r := mo.reservation(l); r != nil {
-				want.Reservation = ReservationView{r.by.token, r.key, r.by.reg.view.Client, r.end - mo.time}
+				want.Reservation = mo.reservationView(r)
 			} else if want.Delayed > 0 && l.inMinHold() {
 				want.MinHoldToken = l.delayToken
 			}
@@ -566,6 +566,7 @@ func TestHistories(t *testing.T) {
 		"claim of another owner", "busy claim", "claim past waiters", "claim cancelled", "claim expired",
 		"claim forced", "ended reservation", "extension", "extension after the end",
 		"counted acquire of a reserved lock", "claim of an elapsed reservation with waiters",
+		"repeated take-over", "take-over past waiters", "take-over from a holder",
 	} {
 		if covered[label] == 0 {
 			t.Errorf("no seed covered case %q", label)

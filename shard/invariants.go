@@ -406,7 +406,8 @@ func (k *checker) usage() {
 	var unclaimed, reserving accountCounts
 	for h := uint32(1); h < m.acqs.End(); h++ {
 		if a := m.acqs.At(h); a.bits&flagRetained == 0 && m.optionsOf(h).requested.parse().key != 0 {
-			reserving.add(AccountOf(m.regs.At(a.reg).session, m.regs.At(a.reg).client), 1)
+			r := m.regs.At(a.reg)
+			reserving.add(AccountOf(r.session, r.client), m.optionsOf(h).reservedValue, 1)
 		}
 	}
 	minHolds := 0
@@ -417,7 +418,7 @@ func (k *checker) usage() {
 		}
 		minHolds++
 		if r := x.delay.reservation; r != nil {
-			unclaimed.add(Account{r.owner, r.client}, 1)
+			unclaimed.add(Account{r.owner, r.client}, r.value, 1)
 		}
 		for i, prefix := range m.usage.prefixes {
 			if bytes.HasPrefix(m.nameOf(m.locks.At(x.lock)), []byte(prefix)) {
@@ -428,6 +429,9 @@ func (k *checker) usage() {
 	if !maps.Equal(unclaimed.byAccount, m.usage.unclaimed.byAccount) ||
 		!maps.Equal(reserving.byAccount, m.usage.reserving.byAccount) {
 		k.fail(6, "the reservations of accounts are miscounted")
+	}
+	if size := unclaimed.valueBytes + reserving.valueBytes; size != m.ReservedValueBytes() {
+		k.fail(6, "%d bytes of reservations' values, counted %d", size, m.ReservedValueBytes())
 	}
 	if minHolds != m.MinHolds() {
 		k.fail(6, "%d minimum holds, counted %d", minHolds, m.MinHolds())

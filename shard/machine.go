@@ -191,6 +191,8 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.endLockDelay(c, res)
 	case KindForceRelease:
 		m.forceRelease(c, res)
+	case KindTakeOver:
+		m.takeOver(c, res)
 	case KindSetLimit:
 		m.setLimit(c, res)
 	case KindSetMinHold:

@@ -2,9 +2,49 @@ package shard
 
 // mReservation is the model's reservation. It is one object, to which the reserving hold and all claims refer.
 type mReservation struct {
-	by  *mAcq
-	key uint64
-	end int64
+	by    *mAcq // for a take-over, a stand-in with its token, owner and client
+	key   uint64
+	end   int64
+	value string
+}
+
+func (m *model) reservationView(r *mReservation) ReservationView {
+	return ReservationView{r.by.token, r.key, r.by.reg.view.Client, r.end - m.time, r.value}
+}
+
+func (m *model) takeOver(c Command) (res Result) {
+	if !m.owns.Contains(c.Name) {
+		return Result{Status: StatusNotOwner}
+	}
+	l, o := m.locks[c.Name], decodeOptions(c.Options)
+	old := m.reservation(l)
+	switch {
+	case old == nil:
+		return Result{Status: StatusReservationEnded}
+	case old.by.token > c.Token && old.key == o.key && old.by.reg.view.Session.Owner() == c.Owner:
+		m.covered["repeated take-over"]++
+		return Result{TakeOver: &TakeOverResult{Reservation: m.reservationView(old)}}
+	case old.by.token != c.Token:
+		return Result{Status: StatusReservationEnded}
+	}
+	m.lastForce = c
+	if len(l.queue) > 0 {
+		m.covered["take-over past waiters"]++
+	}
+	if len(l.holds) > 0 {
+		m.covered["take-over from a holder"]++
+		res.EndedHolds, res.NumEnded = m.holdersWithValues(c.Name, 0), 1
+		m.endAcquire(l.holds[0], ReasonForced, true)
+	}
+	by := &mAcq{token: Token(m.tok), reg: &mReg{
+		view: RegistrationView{Session: NewSessionID(c.Owner, 1, 1), Client: c.Client},
+	}}
+	m.tok++
+	by.reservation = &mReservation{by, o.key, m.time + o.minHold, o.value}
+	l.delayUntil, l.lockDelayUntil, l.delayToken, l.delayedBy = by.reservation.end, m.time, by.token, by
+	m.locks[c.Name] = l
+	res.TakeOver = &TakeOverResult{m.reservationView(by.reservation), m.reservationView(old)}
+	return res
 }
 
 // reservation returns the running reservation of a lock, which may be nil.
@@ -84,6 +124,15 @@ func (a *mAcq) startedBy() Token {
 func (h *history) reservationCommand(c Command) Command {
 	rng, l := h.rng, h.model.locks[c.Name]
 	r := h.model.reservation(l)
+	if rng.Intn(8) == 0 {
+		o := testOptions{key: uint64(1 + rng.Intn(2)), minHold: int64(1+rng.Intn(100)) * 1e9, value: h.reservedValue()}
+		c = Command{Kind: KindTakeOver, Name: c.Name, Token: max(pick(h, h.tokens), 1), Options: o.encode(),
+			Client: "on-call", Owner: Owner(rng.Intn(8) / 7), Actor: "op", Comment: "incident"}
+		if r != nil && rng.Intn(3) > 0 {
+			c.Token = r.by.token
+		}
+		return c
+	}
 	if r != nil && len(l.holds) > 0 && rng.Intn(4) > 0 {
 		a := l.holds[0]
 		return pick(h, []Command{
@@ -96,7 +145,8 @@ func (h *history) reservationCommand(c Command) Command {
 		})
 	}
 	c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Exclusive
-	o := testOptions{key: uint64(1 + rng.Intn(2))}
+	o := testOptions{key: uint64(1 + rng.Intn(2)), value: h.reservedValue()}
+	c.KeepsValue = rng.Intn(4) > 0
 	switch {
 	case rng.Intn(5) == 0:
 		o.claim = max(pick(h, h.tokens), 1)
@@ -110,3 +160,5 @@ func (h *history) reservationCommand(c Command) Command {
 	c.Options = o.encode()
 	return c
 }
+
+func (h *history) reservedValue() string { return pick(h, []string{"", "a", "bc"}) }

@@ -18,7 +18,7 @@ type model struct {
 	ends       []mTombstone // oldest first
 	results    []Result
 	events     []Event
-	lastForce  Command        // the last ForceRelease
+	lastForce  Command        // the last ForceRelease or TakeOver
 	numEnded   int            // acquires that have ended
 	covered    map[string]int // the rare cases that have occurred
 }
@@ -219,6 +219,8 @@ func (m *model) command(c Command) (res Result) {
 		m.grantWaiters(l)
 	case KindForceRelease:
 		m.force(c, &res)
+	case KindTakeOver:
+		return m.takeOver(c)
 	case KindSetLimit:
 		return m.setLimit(c)
 	case KindSetMinHold:
@@ -429,7 +431,10 @@ func (m *model) grant(l *mLock, a *mAcq) {
 	a.state, a.token, a.at, a.wall = AcquireGranted, Token(m.tok), m.time, m.wall
 	m.tok++
 	if o := decodeOptions(a.request.Options); o.key != 0 && o.claim == 0 {
-		a.reservation = &mReservation{a, o.key, m.time + o.minHold}
+		a.reservation = &mReservation{by: a, key: o.key, end: m.time + o.minHold}
+		if a.request.KeepsValue {
+			a.reservation.value = o.value
+		}
 	}
 	l.holds = append(l.holds, a)
 	a.reg.order = without(a.reg.order, a)

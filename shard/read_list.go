@@ -195,6 +195,7 @@ func (m *Machine) acquiresOf(reg, first uint32) (found []*acqRec) {
 // instead of the first ones.
 func (m *Machine) describeListed(name string, l *lockRec, session *SessionID) LockView {
 	out := m.describe(name, l, listDetail)
+	out.Reservation.Value = "" // like the values of holds, it would make a page too large
 	if session == nil {
 		return out
 	}

@@ -1,28 +1,53 @@
 package shard
 
-import "cmp"
+import (
+	"cmp"
+	"strings"
+)
 
 // A reservation is a minimum hold that the sessions of its owner can claim (docs/internals/minimum-hold.md). While the
 // lock is held, the reservation is the minimum hold of that hold. Between holds, the lock's delay points to it, and it
 // is then immutable, because snapshots share it.
 type reservation struct {
-	token  Token // of the reserving grant
+	token  Token // of the reserving grant or the take-over
 	key    uint64
 	owner  Owner
-	client string // of the reserving session
+	client string // of the reserving session or the take-over
 	end    int64  // leader time
+	value  string
 }
 
 // ReservationView describes a running reservation. The zero value stands for none.
 type ReservationView struct {
-	Token     Token // of the reserving grant
+	Token     Token // of the reserving grant or the take-over
 	Key       uint64
-	Client    string // of the reserving session
+	Client    string // of the reserving session or the take-over
 	Remaining int64  // ns
+	Value     string
+}
+
+// TakeOverResult is the result of a KindTakeOver.
+type TakeOverResult struct {
+	Reservation ReservationView
+	Replaced    ReservationView // zero for a repeat
 }
 
 // IsClaim reports whether the acquire claims a reservation.
 func (o Options) IsClaim() bool { return o.parse().claim != 0 }
+
+// reserves reports whether the options make a reservation.
+func (o Options) reserves() bool {
+	p := o.parse()
+	return p.key != 0 && p.claim == 0
+}
+
+// ReservedValue returns the value if the options make a reservation, and otherwise "".
+func (o Options) ReservedValue() string {
+	if !o.reserves() {
+		return ""
+	}
+	return o.parse().value
+}
 
 // ValidateReservation returns a *RuleError if an acquire misuses the options of reservations. deferred states that it
 // may wait or is provisional.
@@ -49,7 +74,7 @@ func (s *state) reservationOfHold(h uint32) *reservation {
 	g := s.regs.At(a.reg)
 	return &reservation{
 		token: cmp.Or(p.claim, Token(a.token)), key: p.key, owner: g.session.Owner(),
-		client: cmp.Or(o.reserver, g.client), end: a.at + o.minHold,
+		client: cmp.Or(o.reserver, g.client), end: a.at + o.minHold, value: o.reservedValue,
 	}
 }
 
@@ -71,7 +96,7 @@ func (s *state) reservationView(v *lockState) ReservationView {
 	if r == nil {
 		return ReservationView{}
 	}
-	return ReservationView{Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - s.time}
+	return ReservationView{Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - s.time, Value: r.value}
 }
 
 // Reservation returns the same as Describe(name).Reservation, without listing the holders and waiters.
@@ -109,12 +134,51 @@ func (m *Machine) claim(slot, lock uint32, c *Command, hash uint64, res *Result)
 	default:
 		h := m.newAcquire(slot, c.Acquire)
 		m.setParams(h, c)
-		m.setOptions(h, acquireOptions{requested: c.Options, minHold: r.end - m.time, reserver: r.client})
+		m.setOptions(h, acquireOptions{
+			requested: c.Options, minHold: r.end - m.time, reserver: r.client, reservedValue: r.value,
+		})
 		m.setDelay(m.ensureExt(lock), delay{}) // clearDelay would grant the lock to a waiter
 		m.grant(lock, h, 1)
 		m.settle(lock)
 		m.reportGranted(h, res)
 	}
+}
+
+// takeOver replaces the running reservation that has c.Token (invariant 18). That token never becomes current again,
+// so a late copy of the command is either a repeat or fails, and needs no cached result.
+func (m *Machine) takeOver(c *Command, res *Result) {
+	hash := HashName(c.Name)
+	if !m.serves(c.Name, hash, res) {
+		return
+	}
+	var v lockState
+	lock := m.findLiveLock(c.Name)
+	if lock != none {
+		v, _ = m.logicalLock(m.locks.At(lock))
+	}
+	r, p := m.runningReservation(&v), c.Options.parse()
+	switch {
+	case r != nil && r.token > c.Token && r.key == p.key && r.owner == c.Owner: // a repeat
+		res.TakeOver = &TakeOverResult{Reservation: m.reservationView(&v)}
+		return
+	case r == nil || r.token != c.Token:
+		res.Status = StatusReservationEnded
+		return
+	}
+	replaced := m.reservationView(&v)
+	if v.holder != none {
+		res.EndedHolds, res.NumEnded = append(res.EndedHolds, m.holderView(m.acqs.At(v.holder))), 1
+		m.retireHold(v.holder, hash, ReasonForced) // endHold would grant the lock to a waiter
+	}
+	d := m.ensureExt(lock).delay // it keeps a lease that remains after a migration; see endRetained
+	d.token, d.owner, d.minHoldSeq = Token(m.nextToken), c.Owner, 0
+	m.nextToken++
+	d.reservation = &reservation{
+		token: d.token, key: p.key, owner: c.Owner, client: strings.Clone(c.Client), end: m.time + p.minHold,
+		value: strings.Clone(p.value),
+	}
+	m.replaceMinHold(lock, d, p.minHold)
+	res.TakeOver = &TakeOverResult{Reservation: m.Reservation(c.Name), Replaced: replaced}
 }
 
 // changeReservation applies a KindSetMinHold to hold h, which has a reservation key. It ignores the seq, because no
@@ -145,5 +209,5 @@ func (m *Machine) claimOf(lock uint32, token Token) uint32 {
 // valid reports whether a restored delay can point to r.
 func (r *reservation) valid(d delay) bool {
 	return r.token != 0 && r.token <= d.token && r.key != 0 && ValidateClient(r.client) == nil &&
-		r.end >= -maxTime && r.end <= d.until
+		r.end >= -maxTime && r.end <= d.until && len(r.value) <= MaxOptions
 }

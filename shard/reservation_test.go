@@ -77,7 +77,8 @@ func TestReservationMigrates(t *testing.T) {
 			}
 			p.dst.do(release)
 			p.dst.reload(t)
-			if got, want := p.dst.m.Describe("x").Reservation, (ReservationView{token, 7, "web", 8e9}); got != want {
+			want := ReservationView{token, 7, "web", 8e9, ""}
+			if got := p.dst.m.Describe("x").Reservation; got != want {
 				t.Fatalf("got %+v, want %+v", got, want)
 			}
 

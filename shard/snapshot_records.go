@@ -116,7 +116,8 @@ func (c *coder) lock(x *lockRecord) {
 	c.uint8((*uint8)(&x.mode))
 	c.uvarint32(&x.limit)
 	reserved := x.delay.reservation != nil
-	c.flags(&x.limitSet, &reserved)
+	valued := reserved && x.delay.reservation.value != ""
+	c.flags(&x.limitSet, &reserved, &valued)
 	c.varint(&x.delay.until)
 	c.uvarint((*uint64)(&x.delay.token))
 	c.varint(&x.delay.minHold)
@@ -125,11 +126,13 @@ func (c *coder) lock(x *lockRecord) {
 		c.uvarint(&x.delay.minHoldSeq)
 	}
 	if reserved {
-		c.reservation(&x.delay.reservation)
+		c.reservation(&x.delay.reservation, valued)
+	} else if valued {
+		c.fail("a value without a reservation")
 	}
 }
 
-func (c *coder) reservation(p **reservation) {
+func (c *coder) reservation(p **reservation, valued bool) {
 	var r reservation
 	if !c.reading {
 		r = **p // encoding writes to its argument
@@ -139,9 +142,21 @@ func (c *coder) reservation(p **reservation) {
 	c.uvarint((*uint64)(&r.owner))
 	c.text(&r.client)
 	c.varint(&r.end)
+	if valued {
+		c.reservedValue(&r.value)
+	}
 	if c.reading {
-		r.client = strings.Clone(r.client)
+		r.client, r.value = strings.Clone(r.client), strings.Clone(r.value)
 		*p = new(r)
+	}
+}
+
+// reservedValue codes the value of a reservation. A flag announces it, so that a state without such values has the
+// encoding of cluster version 1.
+func (c *coder) reservedValue(s *string) {
+	c.text(s)
+	if c.reading && *s == "" {
+		c.fail("an empty value of a reservation")
 	}
 }
 
@@ -179,7 +194,11 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	}
 	if k != recResult {
 		c.acquireOptions(&x.options)
-		c.flags(&x.provisional, &x.recovered)
+		valued := x.options.reservedValue != ""
+		c.flags(&x.provisional, &x.recovered, &valued)
+		if valued {
+			c.reservedValue(&x.options.reservedValue)
+		}
 	}
 	if k == recWait {
 		c.varint(&x.deadline)

@@ -69,6 +69,8 @@ const (
 	KindCheckpoint Kind = 25
 	// KindRaiseToken raises the token counter to Token, unless the counter is higher.
 	KindRaiseToken Kind = 26
+	// KindTakeOver replaces a running reservation on behalf of an admin.
+	KindTakeOver Kind = 27
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.
@@ -137,7 +139,7 @@ const (
 	StatusNoMigration Status = 17
 	// StatusOverlap: the imported span overlaps names that the shard already owns.
 	StatusOverlap Status = 18
-	// StatusReservationEnded: the reservation to claim or extend is not running.
+	// StatusReservationEnded: the reservation to claim, extend or replace is not running.
 	StatusReservationEnded Status = 19
 	// StatusCopied: a copy of the client has used the acquire's seq, or has holds or waits in the registration.
 	StatusCopied Status = 20

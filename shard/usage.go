@@ -157,18 +157,26 @@ func (m *Machine) Reservations(account string) (own, total int) {
 	return x.unclaimed.byAccount[account] + x.reserving.byAccount[account], x.unclaimed.total + x.reserving.total
 }
 
-// accountCounts has a count for each account, also for one without a registration.
-type accountCounts struct {
-	byAccount map[string]int // by Account.String
-	total     int
+// ReservedValueBytes returns the size of the values of all [Machine.Reservations]. Like [Machine.MinHolds], it must not
+// affect the result of a command.
+func (m *Machine) ReservedValueBytes() int {
+	return m.usage.unclaimed.valueBytes + m.usage.reserving.valueBytes
 }
 
-func (c *accountCounts) add(a Account, n int) {
+// accountCounts counts the reservations of each account, also of one without a registration.
+type accountCounts struct {
+	byAccount  map[string]int // by Account.String
+	total      int
+	valueBytes int // of all accounts
+}
+
+func (c *accountCounts) add(a Account, value string, n int) {
 	if c.byAccount == nil {
 		c.byAccount = map[string]int{}
 	}
 	name := a.String()
 	c.total += n
+	c.valueBytes += n * len(value)
 	c.byAccount[name] += n
 	if c.byAccount[name] == 0 {
 		delete(c.byAccount, name)
@@ -182,7 +190,7 @@ func (m *Machine) countMinHold(x *lockExt, sign int) {
 	}
 	m.usage.minHolds += sign
 	if r := x.delay.reservation; r != nil {
-		m.usage.unclaimed.add(Account{r.owner, r.client}, sign)
+		m.usage.unclaimed.add(Account{r.owner, r.client}, r.value, sign)
 	}
 	name := string(m.nameOf(m.locks.At(x.lock)))
 	for i := range MatchPrefixes(m.usage.prefixes, name) {

@@ -28,6 +28,11 @@ func (c *Command) Validate() error {
 		return cmp.Or(c.validateAudit(), c.validateSender())
 	case KindForceRelease:
 		return cmp.Or(ValidateName(c.Name), c.validateAudit())
+	case KindTakeOver:
+		return cmp.Or(ValidateName(c.Name), require(c.Token != 0, "token", "must not be 0"), ValidateClient(c.Client),
+			c.validateAudit(), c.Options.validate(Exclusive),
+			require(c.Options.reserves(), "options", "must have a reservation_key and no claim"),
+			c.Options.ValidateReservation(Exclusive, false))
 	case KindSetLimit:
 		return cmp.Or(ValidateName(c.Name), require(c.Limit != 0, "limit", "must not be 0"))
 	case KindSetMinHold:

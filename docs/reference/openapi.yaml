@@ -158,6 +158,18 @@ paths:
           description: The ended holds.
           content: {application/json: {schema: {$ref: "#/components/schemas/ForceReleaseResponse"}}}
         default: *error
+  /v1/LockService/TakeOver:
+    post:
+      operationId: TakeOver
+      summary: Replace a running reservation, ahead of the lock's waiters; audited
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/TakeOverRequest"}}}
+      responses:
+        "200":
+          description: The new reservation.
+          content: {application/json: {schema: {$ref: "#/components/schemas/TakeOverResponse"}}}
+        default: *error
   /v1/LockService/SetLimit:
     post:
       operationId: SetLimit
@@ -502,6 +514,7 @@ components:
         client: {type: string, description: The client that made the reservation.}
         remaining_ms: {type: integer}
         token: {$ref: "#/components/schemas/Token"}
+        value: {type: string, description: Of the acquire or take-over that made the reservation. List omits it.}
     Holder:
       type: object
       required: [holder, token, mode, permits, held_for_ms, session]
@@ -555,6 +568,25 @@ components:
         released: {type: array, items: {$ref: "#/components/schemas/Holder"}, description: Up to 16 of the holds.}
         holds_released: {type: integer}
         min_hold_ended: {type: boolean, description: The call ended the minimum hold of an ended hold.}
+    TakeOverRequest:
+      type: object
+      required: [name, token, reservation_key, min_hold_ms, client, reason]
+      description: The token is that of the reservation to replace. A retry with the same members is safe.
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        reservation_key: {type: integer, format: int64, minimum: 1, maximum: 9007199254740991, description: Random.}
+        min_hold_ms: {type: integer, minimum: 1, maximum: 604800000, description: The new reservation's duration.}
+        client: {type: string, description: The client name of the new reservation.}
+        value: {type: string, description: "The value of the new reservation, at most 1,024 bytes."}
+        reason: {$ref: "#/components/schemas/Justification"}
+    TakeOverResponse:
+      type: object
+      description: reservation is always set, and a repeat has nothing else. released is the evicted hold, if any.
+      properties:
+        reservation: {$ref: "#/components/schemas/Reservation"}
+        replaced: {$ref: "#/components/schemas/Reservation"}
+        released: {$ref: "#/components/schemas/Holder"}
     SetLimitRequest:
       type: object
       required: [name, limit, reason]

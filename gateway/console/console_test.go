@@ -366,13 +366,14 @@ func TestPagesShowReservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, holders := range [][]*lockv1.Holder{nil, {{Client: "worker", Token: 9}}} {
 			l := &lockv1.DescribeResponse{Name: "x", Holders: holders,
-				Reservation: &lockv1.Reservation{Handle: "mr1.eA", Client: "web", RemainingMs: 59_000, Token: 7}}
+				Reservation: &lockv1.Reservation{Handle: "mr1.eA", Client: "web", RemainingMs: 59_000, Token: 7,
+					Value: "<b>frozen"}}
 			responses := map[string]proto.Message{
 				"Describe": l, "List": &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{l}},
 			}
 			for path, want := range map[string]string{
 				"/ui/locks": "reserved by web, 59", "/ui/lock?name=x&why=1": "mr1.eA",
-				"/ui/release?name=x&token=7": "reserved by web, 59",
+				"/ui/release?name=x&token=7": "reserved by web, 59", "/ui/lock?name=x": "&lt;b&gt;frozen",
 			} {
 				body := get(t, responses, path, true)
 				if !strings.Contains(body, want) || holders != nil && !strings.Contains(body, "worker") {

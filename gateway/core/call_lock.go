@@ -7,6 +7,8 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 )
 
 // This file handles the calls that concern one lock and no session.
@@ -82,6 +84,32 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 			result, f = &lockv1.ForceReleaseResponse{}, nil
 		}
 		cl.respond(result, f)
+	})
+	return nil
+}
+
+func takeOver(cl *call, r *lockv1.TakeOverRequest) *lockv1.Failure {
+	options, f := encodeOptions(
+		&lockv1.HoldOptions{MinHoldMs: r.MinHoldMs, ReservationKey: r.ReservationKey, Value: r.Value},
+		lockv1.Mode_MODE_EXCLUSIVE)
+	f = cmp.Or(checkName(r.Name), checkPositive("token", r.Token, lockv1.MaxToken),
+		checkPositive("reservation_key", r.ReservationKey, lockv1.MaxReservationKey),
+		checkPositive("min_hold_ms", r.MinHoldMs, millis(lockv1.MaxMinHold)),
+		checkText("client", r.Client, lockv1.MaxClientBytes), f, checkText("reason", r.Reason, lockv1.MaxReasonBytes))
+	if f != nil {
+		return f
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_TakeOver{TakeOver: &nodev1.TakeOver{
+		Name: r.Name, Token: r.Token, Options: []byte(options), Client: r.Client, Owner: uint64(cl.reader.owner),
+		Actor: cl.reader.caller, Reason: r.Reason}}}
+	// RESERVATION_ENDED is a failure even after an ambiguous attempt, because the caller does not have the lock.
+	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) {
+		f := resp.Failure
+		if f.GetDetail().GetField() == "op" { // the leader's build does not know the operation
+			f = fail(codes.Unimplemented, reason.Unimplemented, "", "",
+				"this operation needs a newer cluster version; see mortise cluster upgrade status")
+		}
+		cl.respond(resp.GetTakeOver(), f)
 	})
 	return nil
 }

@@ -167,6 +167,8 @@ func (c *Core) startCall(cl *call) *lockv1.Failure {
 		return checkLockToken(cl, r)
 	case *lockv1.ForceReleaseRequest:
 		return forceRelease(cl, r)
+	case *lockv1.TakeOverRequest:
+		return takeOver(cl, r)
 	case *lockv1.SetLimitRequest:
 		return setLimit(cl, r)
 	case *lockv1.SetMinHoldRequest:

@@ -37,7 +37,7 @@ func FuzzFrames(f *testing.F) {
 			&lockv1.DescribeRequest{}, &lockv1.CheckTokenRequest{}, &lockv1.ListStrictOnlyRequest{},
 			&lockv1.ForceReleaseRequest{}, &lockv1.SetLimitRequest{}, &lockv1.ListSessionsRequest{},
 			&lockv1.RevokeSessionRequest{}, &lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{{}}},
-			&lockv1.CloseSessionRequest{},
+			&lockv1.CloseSessionRequest{}, &lockv1.TakeOverRequest{},
 		},
 	} {
 		frame := new(lockv1.StreamRequest)

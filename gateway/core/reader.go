@@ -63,7 +63,8 @@ func (c *Call) IsRenewal() bool {
 func (c *Call) IsUpkeep() bool {
 	switch c.Request.(type) {
 	case *lockv1.KeepAliveRequest, *lockv1.ExtendRequest, *lockv1.SetMinHoldRequest, *lockv1.ReleaseRequest,
-		*lockv1.CancelRequest, *lockv1.CloseSessionRequest, *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+		*lockv1.CancelRequest, *lockv1.CloseSessionRequest, *lockv1.ForceReleaseRequest, *lockv1.TakeOverRequest,
+		*lockv1.RevokeSessionRequest:
 		return true
 	}
 	return false

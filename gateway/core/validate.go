@@ -89,6 +89,13 @@ func checkMillis(field string, ms uint64, limit time.Duration) *lockv1.Failure {
 	return nil
 }
 
+func checkPositive(field string, n, limit uint64) *lockv1.Failure {
+	if n == 0 || n > limit {
+		return invalid(field, fmt.Sprintf("must be 1 to %d (is %d)", limit, n))
+	}
+	return nil
+}
+
 func checkToken(token uint64) *lockv1.Failure {
 	if token == 0 {
 		return invalid("token", "must be set to the fencing token of the grant")

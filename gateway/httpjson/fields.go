@@ -101,8 +101,9 @@ var integerBounds = map[string]bounds{
 	"reservation_key":      {1, lockv1.MaxReservationKey, ""},
 	"checksum_below":       {0, lockv1.MaxSeq, ""},
 
-	"mortise.lock.v1.OpenSessionRequest.ttl_ms": millis(lockv1.MinTTL, lockv1.MaxTTL),
-	"mortise.lock.v1.DescribeRequest.wait_ms":   millis(0, lockv1.MaxDescribeWait),
+	"mortise.lock.v1.OpenSessionRequest.ttl_ms":   millis(lockv1.MinTTL, lockv1.MaxTTL),
+	"mortise.lock.v1.DescribeRequest.wait_ms":     millis(0, lockv1.MaxDescribeWait),
+	"mortise.lock.v1.TakeOverRequest.min_hold_ms": millis(time.Millisecond, lockv1.MaxMinHold),
 }
 
 func millis(low, high time.Duration) bounds {

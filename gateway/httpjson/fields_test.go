@@ -40,6 +40,8 @@ var allCalls = []callFields{
 	{"Cancel", false, []string{"session_id", "name", "request_id"}, map[string]string{"seq": seqRange}},
 	{"CheckToken", false, []string{"name"}, map[string]string{"token": "1 to 9007199254740991"}},
 	{"ForceRelease", false, []string{"name", "reason"}, map[string]string{"token": "1 to 9007199254740991"}},
+	{"TakeOver", false, []string{"name", "client", "value", "reason"}, map[string]string{
+		"token": "1 to 9007199254740991", "reservation_key": "1 to 9007199254740991", "min_hold_ms": "1 to 604800000"}},
 	{"ListSessions", false, []string{"client_prefix"}, map[string]string{"max_sessions": "1 to 10000"}},
 	{"RevokeSession", false, []string{"id", "reason"}, nil},
 	{"Describe", true, []string{"name", "version"}, map[string]string{"wait_ms": "0 to 30000"}},

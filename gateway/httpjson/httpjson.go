@@ -117,6 +117,7 @@ var endpoints = []endpoint{
 	newEndpoint(http.MethodPost, lockv1.LockService_Cancel_FullMethodName, empty[*lockv1.CancelRequest]),
 	newEndpoint(http.MethodPost, lockv1.LockService_CheckToken_FullMethodName, checkTokenOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_ForceRelease_FullMethodName, forceReleaseOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_TakeOver_FullMethodName, takeOverOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_SetLimit_FullMethodName, setLimitOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_ListSessions_FullMethodName, listSessionsOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_RevokeSession_FullMethodName, revokeSessionOut),

@@ -75,12 +75,15 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 	}
 }
 
-func reservationOut(r *lockv1.Reservation) member {
+func reservationOut(r *lockv1.Reservation) member { return reservationAs("reservation", r) }
+
+func reservationAs(key string, r *lockv1.Reservation) member {
 	if r == nil {
-		return member{"reservation", nil}
+		return member{key, nil}
 	}
-	return member{"reservation", object{
+	return member{key, object{
 		{"handle", r.Handle}, {"client", r.Client}, {"remaining_ms", r.RemainingMs}, {"token", r.Token},
+		{"value", nonzero(r.Value)},
 	}}
 }
 
@@ -127,6 +130,14 @@ func forceReleaseOut(_ *lockv1.ForceReleaseRequest, a *lockv1.ForceReleaseRespon
 		{"released", each(a.Released, holderOut)}, {"holds_released", a.HoldsReleased},
 		{"min_hold_ended", nonzero(a.MinHoldEnded)},
 	}
+}
+
+func takeOverOut(_ *lockv1.TakeOverRequest, a *lockv1.TakeOverResponse) object {
+	var released any
+	if a.Released != nil {
+		released = holderOut(a.Released)
+	}
+	return object{reservationOut(a.Reservation), reservationAs("replaced", a.Replaced), {"released", released}}
 }
 
 func setLimitOut(_ *lockv1.SetLimitRequest, a *lockv1.SetLimitResponse) object {

@@ -184,10 +184,11 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 		*nodev1.Response_HoldCheck:
 		size = overhead + proto.Size(r.Response)
 		return size, size > maxSmallBytes
-	case *nodev1.Response_ForceRelease, *nodev1.Response_Close:
+	case *nodev1.Response_ForceRelease, *nodev1.Response_TakeOver, *nodev1.Response_Close:
 		return overhead + proto.Size(r.Response), false
 	}
-	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {
+	a := r.Response.GetAcquire()
+	if g := a.GetGranted(); a != nil && (g == nil || g.Reservation != nil) || r.Response.GetFailure() != nil {
 		return overhead + proto.Size(r.Response), false // it may list holders and a value
 	}
 	for _, tag := range r.Renewed.GetTags() {

@@ -25,7 +25,8 @@ func (s *sim) addShard(id shard.ID, on NodeID) {
 // placement returns the node's map as the host would pass it, with the initial state of missing bootstrap
 // replicas.
 func (n *simNode) placement() *Placement {
-	p := &Placement{Generation: n.placed.Generation, Shards: slices.Clone(n.placed.Shards)}
+	p := &Placement{Generation: n.placed.Generation, Shards: slices.Clone(n.placed.Shards),
+		ClusterVersion: n.placed.ClusterVersion}
 	for i := range p.Shards {
 		sh := &p.Shards[i]
 		for _, r := range sh.Replicas {

@@ -197,7 +197,9 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 			lockv1.Mode(res.Mode).Name())
 		f.Detail.Field, f.Detail.Rule = "mode", "must be compatible with the mode in use"
 	case shard.StatusPermitLimitMismatch:
-		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
+		f = fail(codes.FailedPrecondition, reason.LimitMismatch,
+			"the lock is in use with limit %d; pass that limit, or change it first with mortise lock set-limit",
+			res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
 	case shard.StatusLimitExceeded:
 		f = r.limitReached(res.LimitName, res.LimitValue)
@@ -209,6 +211,8 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 		explainSetLimit(f, res)
 	case shard.KindSetMinHold:
 		explainSetMinHold(f, res)
+	case shard.KindTakeOver:
+		explainTakeOver(f, res)
 	}
 	f.Detail.Shard = uint32(r.shard)
 	f.Detail.Holders = holders(res.Holders)
@@ -224,6 +228,13 @@ func explainSetMinHold(f *lockv1.Failure, res *shard.Result) {
 	case shard.StatusNotHolder:
 		f.Message = "the token belongs to another identity"
 		f.Detail.Field, f.Detail.Rule = "token", "must belong to the caller's identity"
+	}
+}
+
+// explainTakeOver replaces the text of a failure that is worded for a claim.
+func explainTakeOver(f *lockv1.Failure, res *shard.Result) {
+	if res.Status == shard.StatusReservationEnded {
+		f.Message = "the lock has no running reservation with this token; describe the lock and try again"
 	}
 }
 

@@ -50,9 +50,10 @@ func (w *Worker) setQuotas(t *quota.Table) {
 // checkQuotas returns the rejection of a client command that exceeds a quota or a share, or nil. req.OverQuota is
 // the gateway's verdict on the quotas of the client and the prefixes.
 func (l *leader) checkQuotas(c *shard.Command, req *nodev1.Request) *lockv1.Failure {
-	if c.Kind == shard.KindSetMinHold {
+	if c.Kind == shard.KindSetMinHold || c.Kind == shard.KindTakeOver { // neither adds a lock
 		s := quota.Subject{Scope: quota.Name, Name: c.Name}
-		return quota.CheckDurations(s, l.quotas.table.Limits(s), 0, time.Duration(c.MinHoldLeft))
+		minHold := max(c.MinHoldLeft, c.Options.MinHold())
+		return quota.CheckDurations(s, l.quotas.table.Limits(s), 0, time.Duration(minHold))
 	}
 	f := req.OverQuota
 	if f == nil && c.NamesSession() && (c.Kind == shard.KindAcquire || c.Kind == shard.KindCancel) {

@@ -259,12 +259,21 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 
 // describeReservation is like describeLock. It returns nil unless the reservation is still running.
 func (t *termEnv) describeReservation(name string, r shard.ReservationView) *lockv1.Reservation {
-	remaining := r.Remaining - int64(max(t.leaderTime()-t.m.Time(), 0))
-	if remaining <= 0 {
+	if t.remainingOf(r) == 0 {
 		return nil
 	}
+	return t.wireReservation(name, r)
+}
+
+// wireReservation converts a reservation to its wire form, even if it has expired.
+func (t *termEnv) wireReservation(name string, r shard.ReservationView) *lockv1.Reservation {
 	return &lockv1.Reservation{Handle: lockv1.FormatHandle(name, uint64(r.Token), r.Key), Client: r.Client,
-		RemainingMs: uint64((remaining + ms - 1) / ms), Token: uint64(r.Token)}
+		RemainingMs: uint64((t.remainingOf(r) + ms - 1) / ms), Token: uint64(r.Token), Value: r.Value}
+}
+
+// remainingOf returns the rest of a reservation in ns, at the current leader time.
+func (t *termEnv) remainingOf(r shard.ReservationView) int64 {
+	return max(r.Remaining-int64(max(t.leaderTime()-t.m.Time(), 0)), 0)
 }
 
 // locateCall collects the results of a Locate from the worker's shards.

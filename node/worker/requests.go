@@ -146,6 +146,10 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 		q := op.ForceRelease
 		c.Kind, c.Name, c.Token = shard.KindForceRelease, q.Name, shard.Token(q.Token)
 		c.Actor, c.Comment = q.Actor, q.Reason
+	case *nodev1.Request_TakeOver:
+		q := op.TakeOver
+		c.Kind, c.Name, c.Token, c.Options = shard.KindTakeOver, q.Name, shard.Token(q.Token), shard.Options(q.Options)
+		c.Client, c.Owner, c.Actor, c.Comment = q.Client, shard.Owner(q.Owner), q.Actor, q.Reason
 	case *nodev1.Request_SetLimit:
 		c.Kind, c.Name, c.Limit = shard.KindSetLimit, op.SetLimit.Name, op.SetLimit.Limit
 	case *nodev1.Request_SetMinHold:
@@ -168,7 +172,7 @@ func copyAcquire(q *nodev1.Acquire, c *shard.Command) {
 	c.Kind, c.Name, c.Poll = shard.KindAcquire, q.Name, q.Poll
 	c.Mode, c.Provisional = narrow[shard.Mode](q.Mode), q.Provisional
 	c.Wait, c.Options = nanos(q.WaitMs), shard.Options(q.Options)
-	c.ClaimsUnowned = c.Options.IsClaim()
+	c.ClaimsUnowned, c.KeepsValue = c.Options.IsClaim(), c.Options.ReservedValue() != ""
 	if c.Mode == shard.Counted {
 		c.Permits, c.Limit = q.Permits, q.Limit
 	}

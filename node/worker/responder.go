@@ -71,6 +71,8 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
 			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.NumEnded), MinHoldEnded: res.MinHoldEnded}}
+	case shard.KindTakeOver:
+		resp.Result = &nodev1.Response_TakeOver{TakeOver: rs.takenOver(o.name, res)}
 	case shard.KindSetLimit:
 		resp.Result = &nodev1.Response_SetLimit{SetLimit: &lockv1.SetLimitResponse{
 			PreviousLimit: res.Limit, PermitsHeld: res.Permits}}
@@ -94,6 +96,18 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 		resp.Result = &nodev1.Response_Acquire{Acquire: rs.trackAcquire(o, res, proposedAt)}
 	}
 	rs.respond(o.stream, resp)
+}
+
+// takenOver describes a take-over as of its entry. The caller needs the handle even if the reservation has expired.
+func (rs *responder) takenOver(name string, res *shard.Result) *lockv1.TakeOverResponse {
+	out := &lockv1.TakeOverResponse{Reservation: rs.wireReservation(name, res.TakeOver.Reservation)}
+	if old := res.TakeOver.Replaced; old.Token != 0 {
+		out.Replaced = rs.wireReservation(name, old)
+	}
+	if len(res.EndedHolds) > 0 {
+		out.Released = holders(res.EndedHolds)[0]
+	}
+	return out
 }
 
 // bindStream directs the loss hints of a live registration to s, unless reg is 0 or s is closed.

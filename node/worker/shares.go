@@ -122,7 +122,8 @@ func (s *stateShares) exceeded(limit string, value int) *lockv1.Failure {
 // admitsMinHold applies Limits.MinHolds, which the state machine cannot enforce because its count differs between
 // replicas.
 func (s *stateShares) admitsMinHold(account string, pending int) bool {
-	s.minHolds.Capacity = min(int64(s.cfg.Limits.MinHolds), s.replicaBytes()/minHoldBytes)
+	free := max(s.replicaBytes()-int64(s.m.ReservedValueBytes()), 0)
+	s.minHolds.Capacity = min(int64(s.cfg.Limits.MinHolds), free/minHoldBytes)
 	own, total := s.m.Reservations(account)
 	used := max(s.minHolds.Used()+int64(total), int64(s.m.MinHolds())) + int64(pending)
 	return share.Admits(s.minHolds.UsedBy(account)+int64(own+pending), 1, s.minHolds.Capacity-used)

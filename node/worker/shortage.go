@@ -19,7 +19,7 @@ const (
 	trimBudget = 16_384
 	// minReplicaBytes keeps a node with many replicas and little memory from writing snapshots continuously.
 	minReplicaBytes = 256 << 10
-	// minHoldBytes is the memory of an ended minimum hold or reservation with the longest names.
+	// minHoldBytes is the memory of an ended minimum hold or reservation with the longest names and no value.
 	minHoldBytes = shard.MaxName + shard.MaxClient + 192
 )
 

@@ -57,6 +57,9 @@ func serveCutting(t *testing.T, method, farewell string, cuts int32, resp any, f
 			return resp, failure
 		}))
 	f := &fakeCluster{status: statusOf(map[uint32]bool{0: true, 1: true}, nil)}
+	if method == "TakeOver" {
+		f.state = &lockv1.DescribeResponse{Name: "x", Reservation: &lockv1.Reservation{Token: 7}}
+	}
 	lockv1.RegisterLockServiceServer(s, f)
 	placementv1.RegisterPlacementServiceServer(s, f)
 	healthpb.RegisterHealthServer(s, healthyGateway())
@@ -76,6 +79,8 @@ func TestLostResponses(t *testing.T) {
 	}{
 		{"lock release --force --reason r --yes x", "ForceRelease", nil,
 			reason.Error(codes.FailedPrecondition, reason.TokenNotCurrent, "over"), "mortise: 2 holds of x ended\n"},
+		{"lock take-over --for 1h --reason r --yes x", "TakeOver",
+			&lockv1.TakeOverResponse{Reservation: &lockv1.Reservation{Handle: "mr1.new"}}, nil, "mr1.new\n"},
 		{"lock set-limit --reason r x 6", "SetLimit", &lockv1.SetLimitResponse{PreviousLimit: 6}, nil,
 			"the limit of x is now 6;"},
 		{"session revoke --reason r --yes " + strings.Repeat("a", 32), "RevokeSession", nil,
@@ -100,5 +105,20 @@ func TestLostResponses(t *testing.T) {
 				t.Errorf("all responses lost: got %v", s.err)
 			}
 		})
+	}
+}
+
+// After a lost response, only the lock's state can tell whether the caller has the lock.
+func TestLostTakeOver(t *testing.T) {
+	t.Parallel()
+	args := strings.Fields("lock take-over --for 1h --reason r --yes --request-timeout 2s x")
+	ended := reason.Error(codes.FailedPrecondition, reason.ReservationEnded, "over")
+	s := run(t, serveCutting(t, "TakeOver", goAway, 1, nil, ended), args...)
+	if s.err == nil || s.err.Kind != cli.NotFound || s.out != "" {
+		t.Errorf("an ended reservation: got %v and the output %q", s.err, s.out)
+	}
+	s = run(t, serveCutting(t, "TakeOver", goAway, 1000, nil, ended), args...)
+	if s.err == nil || s.err.Kind != cli.Unreachable || s.err.Next != "mortise lock show x" {
+		t.Errorf("an unknown outcome: got %+v", s.err)
 	}
 }

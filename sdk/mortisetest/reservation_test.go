@@ -65,14 +65,15 @@ func TestReservation(t *testing.T) {
 func TestShowAndUnreserve(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, c := t.Context(), mortisetest.NewServer(t).Client("web").In("team")
-		handle, err := c.Reserve(ctx, "job", time.Hour)
+		handle, err := c.Reserve(ctx, "job", time.Hour, mortise.WithValue("release 4.2"))
 		wantError(t, err, nil)
-		want := mortise.Reservation{Handle: handle, ClientName: "web", Remaining: time.Hour}
+		want := mortise.Reservation{Handle: handle, ClientName: "web", Remaining: time.Hour, Value: "release 4.2"}
 		if info, err := c.Describe(ctx, "job"); info.Reservation == nil || *info.Reservation != want {
 			t.Errorf("got %+v, %v, want %+v", info.Reservation, err, want)
 		}
 		var held *mortise.HeldError
-		if _, err := c.TryLock(ctx, "job"); !errors.As(err, &held) || held.Reservation == nil {
+		if _, err := c.TryLock(ctx, "job"); !errors.As(err, &held) || held.Reservation == nil ||
+			*held.Reservation != want {
 			t.Errorf("got %v, want the reservation", err)
 		}
 		wantError(t, errorOf(c.Lock(ctx, handle)), mortise.ErrInvalid)

@@ -120,6 +120,16 @@ func (a *auditor) completed(r record, resp proto.Message, err error) {
 		if resp.MinHoldEnded {
 			details["released"] = "the minimum hold of an ended hold"
 		}
+	case *lockv1.TakeOverResponse:
+		details["token"], details["replaced"] = fmt.Sprint(resp.Reservation.GetToken()), "repeat"
+		if old := resp.Replaced; old != nil {
+			details["replaced"] = fmt.Sprintf("%s (token %d)", old.Client, old.Token)
+		}
+		var released []*lockv1.Holder
+		if resp.Released != nil {
+			released = append(released, resp.Released)
+		}
+		details["released"] = formatHolds(uint64(len(released)), released, (*lockv1.Holder).GetClient)
 	case *lockv1.SetLimitResponse:
 		details["previous_limit"] = fmt.Sprint(resp.PreviousLimit)
 	case *lockv1.RevokeSessionResponse:

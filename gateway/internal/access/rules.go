@@ -76,6 +76,7 @@ var methodRules = map[api.Method]rule{
 	lockv1.LockService_ListSessions_FullMethodName:   readCluster,
 	lockv1.LockService_RevokeSession_FullMethodName:  adminCluster,
 	lockv1.LockService_ForceRelease_FullMethodName:   forceName,
+	lockv1.LockService_TakeOver_FullMethodName:       forceName,
 	lockv1.LockService_SetLimit_FullMethodName:       forceName,
 	lockv1.LockService_List_FullMethodName:           {verb: policy.Read, scope: onSomeName, handler: call.list},
 	lockv1.LockService_Release_FullMethodName:        releaseOrForce.with(call.release),

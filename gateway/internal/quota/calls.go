@@ -55,6 +55,10 @@ func (e *Enforcer) Begin(client string, id *core.Identity, req proto.Message) (C
 		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name),
 			MinHold: millis(r.MinHoldMs)})
 		return Charge{}, f
+	case *lockv1.TakeOverRequest: // it adds no lock, so only its duration is limited
+		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name),
+			MinHold: millis(r.MinHoldMs)})
+		return Charge{}, f
 	case *lockv1.ExtendRequest:
 		op := fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: millis(r.GetTtlMs())}
 		return e.beginFast(s.client, op)

@@ -143,6 +143,19 @@ func TestReservationsCountAsHolds(t *testing.T) {
 	})
 }
 
+func TestTakeOverIsLimitedOnlyInDuration(t *testing.T) {
+	limits := &placementv1.Quota{Holds: new(uint32(1)), MaxMinHoldMs: new(uint32(1000))}
+	withEnforcer(t, limits, func(t *testing.T, _ *Enforcer, call callFunc) {
+		call(&lockv1.AcquireRequest{Name: "a", Seq: 1}, granted)
+		for duration, want := range map[uint64]string{1000: "", 1001: "client_max_min_hold"} {
+			got := call(&lockv1.TakeOverRequest{Name: "b", MinHoldMs: duration}, new(lockv1.TakeOverResponse))
+			if got != want {
+				t.Errorf("a take-over for %d ms exceeds %q, want %q", duration, got, want)
+			}
+		}
+	})
+}
+
 func TestOpenPollCountsAsWaiter(t *testing.T) {
 	withEnforcer(t, &placementv1.Quota{Waiters: new(uint32(1))}, func(t *testing.T, e *Enforcer, call callFunc) {
 		_, end := begin(e, "session", poll(1, 1))

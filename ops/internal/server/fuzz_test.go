@@ -329,6 +329,8 @@ func FuzzHTTP(f *testing.F) {
 			{"ListSessions", `{}`},
 			{"SetMinHold", `{"name":"tenant/held","token":$token2,"min_hold_ms":1,"seq":1}`},
 			{"SetLimit", `{"name":"tenant/held","limit":2,"reason":"r"}`},
+			{"TakeOver",
+				`{"name":"tenant/held","token":1,"reservation_key":2,"min_hold_ms":3,"client":"c","reason":"r"}`},
 		} {
 			f.Add(who, []byte(api+c[0]), c[1])
 		}

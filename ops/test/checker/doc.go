@@ -41,6 +41,7 @@
 //     time after the last fault.
 //   - It does not know SetLimit. A workload may lower a limit and restore it, but not raise it above that of the
 //     acquires.
+//   - It does not know TakeOver, whose reservation has no reserving grant.
 //   - It has no upper bound on the length of a reservation, which failovers add to, and knows no identities.
 //   - Registrations and log entries are invisible to it.
 package checker

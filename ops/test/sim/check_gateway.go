@@ -45,7 +45,7 @@ func resourceOf(call *gwcore.Call) string {
 	case *lockv1.KeepAliveRequest:
 		return "gateway_renewal_calls"
 	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.CloseSessionRequest, *lockv1.ExtendRequest,
-		*lockv1.SetMinHoldRequest, *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+		*lockv1.SetMinHoldRequest, *lockv1.ForceReleaseRequest, *lockv1.TakeOverRequest, *lockv1.RevokeSessionRequest:
 		return "gateway_upkeep_calls"
 	}
 	return "gateway_calls"

@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"slices"
@@ -10,6 +11,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
@@ -31,6 +34,48 @@ type gatedFeature struct {
 
 var gatedFeatures = []gatedFeature{
 	{"tokens that follow the clock", checkTokensFollowClock, "the token has risen by only"},
+	{"the value of a reservation", checkReservationValue, "lacks its value"},
+	{"take-over", checkTakeOver, "needs a newer cluster version"},
+}
+
+// gatedLock is free except during withReservation.
+const gatedLock = "gated"
+
+// withReservation calls check with a new reservation that was given a value, and frees the lock afterwards.
+func (c *testCluster) withReservation(check func(e *era, r *lockv1.Reservation) error) error {
+	e, locks := c.past.Eras[0], c.locksAt(c.GRPC)
+	session := mustCall(c, locks.OpenSession, e, &lockv1.OpenSessionRequest{Client: "pipeline"}).SessionId
+	mustCall(c, locks.Acquire, e,
+		&lockv1.AcquireRequest{SessionId: session, Seq: 1, Name: e.lock(gatedLock), Options: reserving})
+	mustCall(c, locks.CloseSession, e, &lockv1.CloseSessionRequest{SessionId: session})
+	defer c.admin("lock release --force --reason test --yes %s", e.lock(gatedLock))
+	return check(e, c.describe(e, gatedLock).Reservation)
+}
+
+func checkReservationValue(c *testCluster) error {
+	return c.withReservation(func(_ *era, r *lockv1.Reservation) error {
+		if r.GetValue() != reserving.Value {
+			return fmt.Errorf("the reservation lacks its value: %v", r)
+		}
+		return nil
+	})
+}
+
+func checkTakeOver(c *testCluster) error {
+	return c.withReservation(func(e *era, old *lockv1.Reservation) error {
+		q := &lockv1.TakeOverRequest{Name: e.lock(gatedLock), Token: old.GetToken(), ReservationKey: 8, MinHoldMs: day,
+			Client: "on-call", Reason: "test"}
+		admin := lockv1.NewLockServiceClient(c.Dial(c.GRPC))
+		r, err := admin.TakeOver(e2e.Within(c.T, patience), q, grpc.WaitForReady(true))
+		want := cmp.Or(r.GetReservation(), old).GetHandle()
+		if got := c.describe(e, gatedLock).Reservation; got.GetHandle() != want {
+			c.T.Fatalf("a take-over with the error %v left %v, want %s", err, got, want)
+		}
+		if status.Code(err) == codes.InvalidArgument {
+			c.T.Fatalf("a take-over failed with %v, want UNIMPLEMENTED", err)
+		}
+		return err
+	})
 }
 
 // checkTokensFollowClock takes a lock twice. In between, the token clock rises by about 2^18.

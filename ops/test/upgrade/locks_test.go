@@ -36,7 +36,7 @@ const (
 var (
 	waiters     = []string{"first-waiter", "second-waiter"}
 	heldOptions = &lockv1.HoldOptions{LockDelayMs: 5000, Value: "value"}
-	reserving   = &lockv1.HoldOptions{MinHoldMs: day, ReservationKey: reservationKey}
+	reserving   = &lockv1.HoldOptions{MinHoldMs: day, ReservationKey: reservationKey, Value: "release 4.2"}
 )
 
 func (c *testCluster) describe(e *era, lock string) *lockv1.DescribeResponse {

@@ -13,6 +13,7 @@ type minHold struct {
 	token, key uint64
 	seq        uint64 // of the latest change; a reservation ignores it
 	client     string
+	value      string // shown only for a reservation
 }
 
 // reservation returns the running reservation of a lock, or nil.
@@ -23,7 +24,7 @@ func (m *Model) reservation(name string) *lockv1.Reservation {
 	}
 	return &lockv1.Reservation{
 		Handle: lockv1.FormatHandle(name, h.token, h.key), Client: h.client, RemainingMs: toMillis(h.end - m.now),
-		Token: h.token,
+		Token: h.token, Value: h.value,
 	}
 }
 

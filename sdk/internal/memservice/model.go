@@ -145,7 +145,9 @@ func (m *Model) grant(w *acquire) {
 func (m *Model) confirm(h *acquire) {
 	if o := h.Options; !h.confirmed && o.GetClaim() == 0 {
 		end := h.grantedAt + fromMillis(o.GetMinHoldMs())
-		m.minHolds[h.Name] = minHold{end: end, token: h.token, key: o.GetReservationKey(), client: h.reg.session.client}
+		m.minHolds[h.Name] = minHold{
+			end: end, token: h.token, key: o.GetReservationKey(), client: h.reg.session.client, value: o.GetValue(),
+		}
 	}
 	h.confirmed = true
 }
@@ -289,6 +291,9 @@ func (m *Model) List(prefix string) (locks []*lockv1.DescribeResponse) {
 		if strings.HasPrefix(name, prefix) && (len(d.Holders) > 0 || d.Waiters+d.DelayedMs > 0) {
 			for _, h := range d.Holders {
 				h.Options = nil
+			}
+			if d.Reservation != nil {
+				d.Reservation.Value = ""
 			}
 			locks = append(locks, d)
 		}

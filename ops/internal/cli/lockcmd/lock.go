@@ -42,7 +42,7 @@ func newLock(a app) *cobra.Command {
 		mortise lock show invoice/7
 		mortise lock ls invoice/`,
 		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockWhy(a),
-		newLockDeadlocks(a), newLockRelease(a), newLockSetLimit(a),
+		newLockDeadlocks(a), newLockRelease(a), newLockTakeOver(a), newLockSetLimit(a),
 		newLockReserve(a), newLockExtend(a), newLockUnreserve(a))
 }
 
@@ -511,6 +511,9 @@ func heldBy(e *mortise.HeldError) (suffix string) {
 		suffix = fmt.Sprintf(": reserved by %q", e.Reservation.ClientName)
 	default:
 		return ""
+	}
+	if r := e.Reservation; r != nil && r.Value != "" {
+		suffix += fmt.Sprintf(" (reservation value %q)", r.Value)
 	}
 	if e.Stale {
 		suffix += " when the wait began"

@@ -21,7 +21,8 @@ func newLockRelease(a app) *cobra.Command {
 			`Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
 them. With --token, releases only that hold. Holds granted in the meantime are not
 affected. It also ends a minimum hold, even after the holder has released the lock.
-For a reserved lock, it ends the reservation and whichever claim then holds it.
+For a reserved lock, it ends the reservation and whichever claim then holds it. The
+first waiter then gets the lock; to get it yourself, use 'mortise lock take-over'.
 
 With --reserved-by, NAME is a prefix, and "" selects all locks. The command then ends
 every reservation and minimum hold of that identity, and the holds under them, one
@@ -53,7 +54,7 @@ with audit=true.
 		}
 		if r := l.Reservation; r != nil && (*token == 0 || *token == r.Token) {
 			return a.endMinHold(ctx, l.Name, r.Token, "reservation",
-				"is "+describeReservation(r)+"; a holder under it loses the lock, but may still be running")
+				"is "+describeWithValue(r)+"; a holder under it loses the lock, but may still be running")
 		}
 		if l.MinHoldToken != 0 && (*token == 0 || *token == l.MinHoldToken) {
 			return a.endMinHold(ctx, l.Name, l.MinHoldToken, "minimum hold", "has "+cli.Millis(l.DelayedMs)+" left")

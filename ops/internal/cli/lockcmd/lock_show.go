@@ -62,6 +62,14 @@ func describeReservation(r *lockv1.Reservation) string {
 	return fmt.Sprintf("reserved by %s, %s left", r.Client, cli.Millis(r.RemainingMs))
 }
 
+// describeWithValue is like describeReservation, but adds the value, which can be too long for a table.
+func describeWithValue(r *lockv1.Reservation) string {
+	if r.GetValue() == "" {
+		return describeReservation(r)
+	}
+	return fmt.Sprintf("%s, value %q", describeReservation(r), r.Value)
+}
+
 // permits formats the permits of a counted lock in the syntax of --permits.
 func permits(n, limit uint32) any { return cli.If(limit > 0, fmt.Sprintf("%d/%d", n, limit)) }
 
@@ -184,7 +192,8 @@ func newLockShow(a app) *cobra.Command {
 			`Shows the holders and waiters of a lock, using a linearizable read. The session IDs
 can be passed to 'mortise session revoke'. Exits with 66 if the lock is free. If the
 lock should survive the loss of a region, a last line says whether it would now.
-For a reserved lock, it shows the reserving client, the time left and the handle.
+For a reserved lock, it shows the reserving client, the time left, the handle and
+any value.
 
 With --tier fast, shows the fast lock of that name. That read is not linearizable.
 ` + cli.ExitCodes(66, 69),
@@ -209,6 +218,9 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 		handle := ""
 		if l.Reservation != nil {
 			handle = "reservation handle: " + l.Reservation.Handle
+		}
+		if value := l.Reservation.GetValue(); value != "" {
+			handle += "\nreservation value: " + strconv.Quote(value)
 		}
 		return cmp.Or(a.Print(details, lockTable(true, l), queue.IfAny(), handle, goal), checkInUse(l, tier.Tier))
 	})

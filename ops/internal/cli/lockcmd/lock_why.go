@@ -74,7 +74,7 @@ or in a cycle. Exits with 66 if the lock is free.
 			indent := "\n" + strings.Repeat("  ", s.Depth)
 			text += indent + describeEdge(s.Edge)
 			if s.Reservation != nil {
-				text += indent + "  " + s.Lock + " is " + describeReservation(s.Reservation)
+				text += indent + "  " + s.Lock + " is " + describeWithValue(s.Reservation)
 			} else if s.Delay > 0 {
 				text += fmt.Sprintf("%s  a lock-delay or minimum hold has %v left", indent, s.Delay)
 			}

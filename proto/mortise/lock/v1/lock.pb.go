@@ -715,8 +715,12 @@ type Reservation struct {
 	Client string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
 	// The time until the reservation ends, rounded up.
 	RemainingMs uint64 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
-	// The fencing token of the grant that made the reservation. ForceRelease accepts it, and also ends a claim.
-	Token         uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	// The token of the grant or take-over that made the reservation. TakeOver and ForceRelease accept it, and also end a
+	// claim.
+	Token uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	// The value of the acquire or take-over that made the reservation. List omits it. It is empty if the acquire arrived
+	// below cluster version 2.
+	Value         string `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -777,6 +781,13 @@ func (x *Reservation) GetToken() uint64 {
 		return x.Token
 	}
 	return 0
+}
+
+func (x *Reservation) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
 }
 
 // StreamRequest is one frame from the client.
@@ -863,6 +874,7 @@ type Call struct {
 	//	*Call_SetLimit
 	//	*Call_ListSessions
 	//	*Call_RevokeSession
+	//	*Call_TakeOver
 	Request       isCall_Request `protobuf_oneof:"request"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1070,6 +1082,15 @@ func (x *Call) GetRevokeSession() *RevokeSessionRequest {
 	return nil
 }
 
+func (x *Call) GetTakeOver() *TakeOverRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_TakeOver); ok {
+			return x.TakeOver
+		}
+	}
+	return nil
+}
+
 type isCall_Request interface {
 	isCall_Request()
 }
@@ -1138,6 +1159,10 @@ type Call_RevokeSession struct {
 	RevokeSession *RevokeSessionRequest `protobuf:"bytes,19,opt,name=revoke_session,json=revokeSession,proto3,oneof"`
 }
 
+type Call_TakeOver struct {
+	TakeOver *TakeOverRequest `protobuf:"bytes,20,opt,name=take_over,json=takeOver,proto3,oneof"`
+}
+
 func (*Call_Open) isCall_Request() {}
 
 func (*Call_KeepAlive) isCall_Request() {}
@@ -1169,6 +1194,8 @@ func (*Call_SetLimit) isCall_Request() {}
 func (*Call_ListSessions) isCall_Request() {}
 
 func (*Call_RevokeSession) isCall_Request() {}
+
+func (*Call_TakeOver) isCall_Request() {}
 
 // StreamResponse is one frame from the gateway.
 type StreamResponse struct {
@@ -1271,6 +1298,7 @@ type Reply struct {
 	//	*Reply_SetLimit
 	//	*Reply_ListSessions
 	//	*Reply_RevokeSession
+	//	*Reply_TakeOver
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1480,6 +1508,15 @@ func (x *Reply) GetRevokeSession() *RevokeSessionResponse {
 	return nil
 }
 
+func (x *Reply) GetTakeOver() *TakeOverResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_TakeOver); ok {
+			return x.TakeOver
+		}
+	}
+	return nil
+}
+
 type isReply_Result interface {
 	isReply_Result()
 }
@@ -1552,6 +1589,10 @@ type Reply_RevokeSession struct {
 	RevokeSession *RevokeSessionResponse `protobuf:"bytes,19,opt,name=revoke_session,json=revokeSession,proto3,oneof"`
 }
 
+type Reply_TakeOver struct {
+	TakeOver *TakeOverResponse `protobuf:"bytes,20,opt,name=take_over,json=takeOver,proto3,oneof"`
+}
+
 func (*Reply_Failure) isReply_Result() {}
 
 func (*Reply_Open) isReply_Result() {}
@@ -1585,6 +1626,8 @@ func (*Reply_SetLimit) isReply_Result() {}
 func (*Reply_ListSessions) isReply_Result() {}
 
 func (*Reply_RevokeSession) isReply_Result() {}
+
+func (*Reply_TakeOver) isReply_Result() {}
 
 // LostHold identifies a hold that ended without a release by its session.
 type LostHold struct {
@@ -3922,6 +3965,167 @@ func (x *ForceReleaseResponse) GetMinHoldEnded() bool {
 	return false
 }
 
+type TakeOverRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Reservation.token of the reservation to replace.
+	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// The key of the new reservation: a random number from 1 to 2^53-1, which is the same in every retry.
+	ReservationKey uint64 `protobuf:"varint,3,opt,name=reservation_key,json=reservationKey,proto3" json:"reservation_key,omitempty"`
+	// The duration of the new reservation, 1 to 604,800,000 (7 days).
+	MinHoldMs uint64 `protobuf:"varint,4,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
+	// The new Reservation.client, with the rules of OpenSessionRequest.client.
+	Client string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	// The new Reservation.value. Optional; at most 1,024 bytes.
+	Value string `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
+	// A justification for the audit log, 1 to 512 bytes.
+	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOverRequest) Reset() {
+	*x = TakeOverRequest{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverRequest) ProtoMessage() {}
+
+func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
+func (*TakeOverRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *TakeOverRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TakeOverRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *TakeOverRequest) GetReservationKey() uint64 {
+	if x != nil {
+		return x.ReservationKey
+	}
+	return 0
+}
+
+func (x *TakeOverRequest) GetMinHoldMs() uint64 {
+	if x != nil {
+		return x.MinHoldMs
+	}
+	return 0
+}
+
+func (x *TakeOverRequest) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *TakeOverRequest) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *TakeOverRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type TakeOverResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new reservation. Its remaining_ms is 0 if it has already expired.
+	Reservation *Reservation `protobuf:"bytes,1,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	// The old reservation. It is unset in the response to a repeat.
+	Replaced *Reservation `protobuf:"bytes,2,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// The hold under the old reservation that the call ended, if any.
+	Released      *Holder `protobuf:"bytes,3,opt,name=released,proto3" json:"released,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOverResponse) Reset() {
+	*x = TakeOverResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverResponse) ProtoMessage() {}
+
+func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
+func (*TakeOverResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *TakeOverResponse) GetReservation() *Reservation {
+	if x != nil {
+		return x.Reservation
+	}
+	return nil
+}
+
+func (x *TakeOverResponse) GetReplaced() *Reservation {
+	if x != nil {
+		return x.Replaced
+	}
+	return nil
+}
+
+func (x *TakeOverResponse) GetReleased() *Holder {
+	if x != nil {
+		return x.Released
+	}
+	return nil
+}
+
 type SetLimitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3935,7 +4139,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +4151,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +4164,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -3996,7 +4200,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4212,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4225,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -4052,7 +4256,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4268,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4281,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -4115,7 +4319,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4331,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4344,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4180,7 +4384,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4192,7 +4396,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4205,7 +4409,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4262,7 +4466,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4274,7 +4478,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4287,7 +4491,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4322,7 +4526,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4538,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4551,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4430,15 +4634,16 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vmin_hold_ms\x18\x02 \x01(\x04R\tminHoldMs\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\tR\x05value\x12'\n" +
 	"\x0freservation_key\x18\x04 \x01(\x04R\x0ereservationKey\x12\x14\n" +
-	"\x05claim\x18\x05 \x01(\x04R\x05claim\"v\n" +
+	"\x05claim\x18\x05 \x01(\x04R\x05claim\"\x8c\x01\n" +
 	"\vReservation\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\tR\x06handle\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\x04R\x05token\"b\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
+	"\x05value\x18\x05 \x01(\tR\x05value\"b\n" +
 	"\rStreamRequest\x12+\n" +
 	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\x12$\n" +
-	"\rauthorization\x18\x02 \x01(\tR\rauthorization\"\x81\t\n" +
+	"\rauthorization\x18\x02 \x01(\tR\rauthorization\"\xc2\t\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05abort\x18\x03 \x01(\bR\x05abort\x12\x1b\n" +
@@ -4462,13 +4667,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\rforce_release\x18\x10 \x01(\v2$.mortise.lock.v1.ForceReleaseRequestH\x00R\fforceRelease\x12?\n" +
 	"\tset_limit\x18\x11 \x01(\v2 .mortise.lock.v1.SetLimitRequestH\x00R\bsetLimit\x12K\n" +
 	"\rlist_sessions\x18\x12 \x01(\v2$.mortise.lock.v1.ListSessionsRequestH\x00R\flistSessions\x12N\n" +
-	"\x0erevoke_session\x18\x13 \x01(\v2%.mortise.lock.v1.RevokeSessionRequestH\x00R\rrevokeSessionB\t\n" +
+	"\x0erevoke_session\x18\x13 \x01(\v2%.mortise.lock.v1.RevokeSessionRequestH\x00R\rrevokeSession\x12?\n" +
+	"\ttake_over\x18\x14 \x01(\v2 .mortise.lock.v1.TakeOverRequestH\x00R\btakeOverB\t\n" +
 	"\arequest\"\x99\x01\n" +
 	"\x0eStreamResponse\x120\n" +
 	"\areplies\x18\x01 \x03(\v2\x16.mortise.lock.v1.ReplyR\areplies\x12\x14\n" +
 	"\x05renew\x18\x02 \x03(\tR\x05renew\x12'\n" +
 	"\x0fwant_credential\x18\x03 \x01(\bR\x0ewantCredential\x12\x16\n" +
-	"\x06window\x18\x04 \x01(\rR\x06window\"\xa8\t\n" +
+	"\x06window\x18\x04 \x01(\rR\x06window\"\xea\t\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x124\n" +
@@ -4492,7 +4698,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\rforce_release\x18\x10 \x01(\v2%.mortise.lock.v1.ForceReleaseResponseH\x00R\fforceRelease\x12@\n" +
 	"\tset_limit\x18\x11 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimit\x12L\n" +
 	"\rlist_sessions\x18\x12 \x01(\v2%.mortise.lock.v1.ListSessionsResponseH\x00R\flistSessions\x12O\n" +
-	"\x0erevoke_session\x18\x13 \x01(\v2&.mortise.lock.v1.RevokeSessionResponseH\x00R\rrevokeSessionB\b\n" +
+	"\x0erevoke_session\x18\x13 \x01(\v2&.mortise.lock.v1.RevokeSessionResponseH\x00R\rrevokeSession\x12@\n" +
+	"\ttake_over\x18\x14 \x01(\v2!.mortise.lock.v1.TakeOverResponseH\x00R\btakeOverB\b\n" +
 	"\x06result\"\x99\x01\n" +
 	"\bLostHold\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -4695,7 +4902,19 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x14ForceReleaseResponse\x123\n" +
 	"\breleased\x18\x01 \x03(\v2\x17.mortise.lock.v1.HolderR\breleased\x12%\n" +
 	"\x0eholds_released\x18\x02 \x01(\x04R\rholdsReleased\x12$\n" +
-	"\x0emin_hold_ended\x18\x03 \x01(\bR\fminHoldEnded\"S\n" +
+	"\x0emin_hold_ended\x18\x03 \x01(\bR\fminHoldEnded\"\xca\x01\n" +
+	"\x0fTakeOverRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12'\n" +
+	"\x0freservation_key\x18\x03 \x01(\x04R\x0ereservationKey\x12\x1e\n" +
+	"\vmin_hold_ms\x18\x04 \x01(\x04R\tminHoldMs\x12\x16\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\x12\x14\n" +
+	"\x05value\x18\x06 \x01(\tR\x05value\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\"\xc1\x01\n" +
+	"\x10TakeOverResponse\x12>\n" +
+	"\vreservation\x18\x01 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x128\n" +
+	"\breplaced\x18\x02 \x01(\v2\x1c.mortise.lock.v1.ReservationR\breplaced\x123\n" +
+	"\breleased\x18\x03 \x01(\v2\x17.mortise.lock.v1.HolderR\breleased\"S\n" +
 	"\x0fSetLimitRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x16\n" +
@@ -4755,7 +4974,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tListOrder\x12\x1a\n" +
 	"\x16LIST_ORDER_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eLIST_ORDER_AGE\x10\x01\x12\x16\n" +
-	"\x12LIST_ORDER_WAITERS\x10\x022\xab\v\n" +
+	"\x12LIST_ORDER_WAITERS\x10\x022\xfc\v\n" +
 	"\vLockService\x12M\n" +
 	"\x06Stream\x12\x1e.mortise.lock.v1.StreamRequest\x1a\x1f.mortise.lock.v1.StreamResponse(\x010\x01\x12X\n" +
 	"\vOpenSession\x12#.mortise.lock.v1.OpenSessionRequest\x1a$.mortise.lock.v1.OpenSessionResponse\x12R\n" +
@@ -4773,6 +4992,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"CheckToken\x12\".mortise.lock.v1.CheckTokenRequest\x1a#.mortise.lock.v1.CheckTokenResponse\x12a\n" +
 	"\x0eListStrictOnly\x12&.mortise.lock.v1.ListStrictOnlyRequest\x1a'.mortise.lock.v1.ListStrictOnlyResponse\x12[\n" +
 	"\fForceRelease\x12$.mortise.lock.v1.ForceReleaseRequest\x1a%.mortise.lock.v1.ForceReleaseResponse\x12O\n" +
+	"\bTakeOver\x12 .mortise.lock.v1.TakeOverRequest\x1a!.mortise.lock.v1.TakeOverResponse\x12O\n" +
 	"\bSetLimit\x12 .mortise.lock.v1.SetLimitRequest\x1a!.mortise.lock.v1.SetLimitResponse\x12[\n" +
 	"\fListSessions\x12$.mortise.lock.v1.ListSessionsRequest\x1a%.mortise.lock.v1.ListSessionsResponse\x12^\n" +
 	"\rRevokeSession\x12%.mortise.lock.v1.RevokeSessionRequest\x1a&.mortise.lock.v1.RevokeSessionResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/lock/v1;lockv1b\x06proto3"
@@ -4790,7 +5010,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -4838,14 +5058,16 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*ListStrictOnlyResponse)(nil), // 43: mortise.lock.v1.ListStrictOnlyResponse
 	(*ForceReleaseRequest)(nil),    // 44: mortise.lock.v1.ForceReleaseRequest
 	(*ForceReleaseResponse)(nil),   // 45: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 46: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 47: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 48: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 49: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 50: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 51: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 52: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 53: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(*TakeOverRequest)(nil),        // 46: mortise.lock.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),       // 47: mortise.lock.v1.TakeOverResponse
+	(*SetLimitRequest)(nil),        // 48: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 49: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 50: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 51: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 52: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 53: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 54: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 55: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -4866,92 +5088,99 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	38, // 15: mortise.lock.v1.Call.list:type_name -> mortise.lock.v1.ListRequest
 	42, // 16: mortise.lock.v1.Call.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyRequest
 	44, // 17: mortise.lock.v1.Call.force_release:type_name -> mortise.lock.v1.ForceReleaseRequest
-	46, // 18: mortise.lock.v1.Call.set_limit:type_name -> mortise.lock.v1.SetLimitRequest
-	48, // 19: mortise.lock.v1.Call.list_sessions:type_name -> mortise.lock.v1.ListSessionsRequest
-	51, // 20: mortise.lock.v1.Call.revoke_session:type_name -> mortise.lock.v1.RevokeSessionRequest
-	13, // 21: mortise.lock.v1.StreamResponse.replies:type_name -> mortise.lock.v1.Reply
-	5,  // 22: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
-	16, // 23: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
-	20, // 24: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
-	26, // 25: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
-	30, // 26: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
-	32, // 27: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
-	24, // 28: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
-	28, // 29: mortise.lock.v1.Reply.extend:type_name -> mortise.lock.v1.ExtendResponse
-	34, // 30: mortise.lock.v1.Reply.set_min_hold:type_name -> mortise.lock.v1.SetMinHoldResponse
-	36, // 31: mortise.lock.v1.Reply.describe:type_name -> mortise.lock.v1.DescribeResponse
-	41, // 32: mortise.lock.v1.Reply.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	39, // 33: mortise.lock.v1.Reply.list:type_name -> mortise.lock.v1.ListResponse
-	43, // 34: mortise.lock.v1.Reply.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyResponse
-	45, // 35: mortise.lock.v1.Reply.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	47, // 36: mortise.lock.v1.Reply.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	49, // 37: mortise.lock.v1.Reply.list_sessions:type_name -> mortise.lock.v1.ListSessionsResponse
-	52, // 38: mortise.lock.v1.Reply.revoke_session:type_name -> mortise.lock.v1.RevokeSessionResponse
-	2,  // 39: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	18, // 40: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	53, // 41: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
-	3,  // 42: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	2,  // 43: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
-	21, // 44: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
-	19, // 45: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	22, // 46: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
-	0,  // 47: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	8,  // 48: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
-	1,  // 49: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 50: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	9,  // 51: mortise.lock.v1.AcquireResponse.reservation:type_name -> mortise.lock.v1.Reservation
-	1,  // 52: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 53: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 54: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 55: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	37, // 56: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	9,  // 57: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
-	0,  // 58: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	4,  // 59: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
-	36, // 60: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 61: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 62: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	50, // 63: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	14, // 64: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	10, // 65: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
-	15, // 66: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	17, // 67: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	23, // 68: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	25, // 69: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	27, // 70: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	29, // 71: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	31, // 72: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	33, // 73: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
-	35, // 74: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	38, // 75: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	40, // 76: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	42, // 77: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	44, // 78: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	46, // 79: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	48, // 80: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	51, // 81: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	12, // 82: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
-	16, // 83: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	20, // 84: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	24, // 85: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	26, // 86: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	28, // 87: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	30, // 88: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	32, // 89: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	34, // 90: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
-	36, // 91: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	39, // 92: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	41, // 93: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	43, // 94: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	45, // 95: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	47, // 96: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	49, // 97: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	52, // 98: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	82, // [82:99] is the sub-list for method output_type
-	65, // [65:82] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	48, // 18: mortise.lock.v1.Call.set_limit:type_name -> mortise.lock.v1.SetLimitRequest
+	50, // 19: mortise.lock.v1.Call.list_sessions:type_name -> mortise.lock.v1.ListSessionsRequest
+	53, // 20: mortise.lock.v1.Call.revoke_session:type_name -> mortise.lock.v1.RevokeSessionRequest
+	46, // 21: mortise.lock.v1.Call.take_over:type_name -> mortise.lock.v1.TakeOverRequest
+	13, // 22: mortise.lock.v1.StreamResponse.replies:type_name -> mortise.lock.v1.Reply
+	5,  // 23: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
+	16, // 24: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
+	20, // 25: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
+	26, // 26: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
+	30, // 27: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
+	32, // 28: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
+	24, // 29: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
+	28, // 30: mortise.lock.v1.Reply.extend:type_name -> mortise.lock.v1.ExtendResponse
+	34, // 31: mortise.lock.v1.Reply.set_min_hold:type_name -> mortise.lock.v1.SetMinHoldResponse
+	36, // 32: mortise.lock.v1.Reply.describe:type_name -> mortise.lock.v1.DescribeResponse
+	41, // 33: mortise.lock.v1.Reply.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	39, // 34: mortise.lock.v1.Reply.list:type_name -> mortise.lock.v1.ListResponse
+	43, // 35: mortise.lock.v1.Reply.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyResponse
+	45, // 36: mortise.lock.v1.Reply.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	49, // 37: mortise.lock.v1.Reply.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	51, // 38: mortise.lock.v1.Reply.list_sessions:type_name -> mortise.lock.v1.ListSessionsResponse
+	54, // 39: mortise.lock.v1.Reply.revoke_session:type_name -> mortise.lock.v1.RevokeSessionResponse
+	47, // 40: mortise.lock.v1.Reply.take_over:type_name -> mortise.lock.v1.TakeOverResponse
+	2,  // 41: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	18, // 42: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	55, // 43: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	3,  // 44: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	2,  // 45: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
+	21, // 46: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
+	19, // 47: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	22, // 48: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	0,  // 49: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	8,  // 50: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
+	1,  // 51: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 52: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	9,  // 53: mortise.lock.v1.AcquireResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	1,  // 54: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 55: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 56: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 57: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	37, // 58: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	9,  // 59: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	0,  // 60: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	4,  // 61: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
+	36, // 62: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 63: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 64: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	9,  // 65: mortise.lock.v1.TakeOverResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	9,  // 66: mortise.lock.v1.TakeOverResponse.replaced:type_name -> mortise.lock.v1.Reservation
+	7,  // 67: mortise.lock.v1.TakeOverResponse.released:type_name -> mortise.lock.v1.Holder
+	52, // 68: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	14, // 69: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	10, // 70: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
+	15, // 71: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	17, // 72: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	23, // 73: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	25, // 74: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	27, // 75: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	29, // 76: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	31, // 77: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	33, // 78: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	35, // 79: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	38, // 80: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	40, // 81: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	42, // 82: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	44, // 83: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	46, // 84: mortise.lock.v1.LockService.TakeOver:input_type -> mortise.lock.v1.TakeOverRequest
+	48, // 85: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	50, // 86: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	53, // 87: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	12, // 88: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
+	16, // 89: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	20, // 90: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	24, // 91: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	26, // 92: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	28, // 93: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	30, // 94: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	32, // 95: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	34, // 96: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	36, // 97: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	39, // 98: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	41, // 99: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	43, // 100: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	45, // 101: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	47, // 102: mortise.lock.v1.LockService.TakeOver:output_type -> mortise.lock.v1.TakeOverResponse
+	49, // 103: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	51, // 104: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	54, // 105: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	88, // [88:106] is the sub-list for method output_type
+	70, // [70:88] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -4976,6 +5205,7 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Call_SetLimit)(nil),
 		(*Call_ListSessions)(nil),
 		(*Call_RevokeSession)(nil),
+		(*Call_TakeOver)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[8].OneofWrappers = []any{
 		(*Reply_Failure)(nil),
@@ -4995,6 +5225,7 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Reply_SetLimit)(nil),
 		(*Reply_ListSessions)(nil),
 		(*Reply_RevokeSession)(nil),
+		(*Reply_TakeOver)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[10].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[20].OneofWrappers = []any{}
@@ -5002,14 +5233,14 @@ func file_mortise_lock_v1_lock_proto_init() {
 	file_mortise_lock_v1_lock_proto_msgTypes[30].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[33].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[39].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[43].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   49,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -38,6 +38,7 @@ const (
 	LockService_CheckToken_FullMethodName     = "/mortise.lock.v1.LockService/CheckToken"
 	LockService_ListStrictOnly_FullMethodName = "/mortise.lock.v1.LockService/ListStrictOnly"
 	LockService_ForceRelease_FullMethodName   = "/mortise.lock.v1.LockService/ForceRelease"
+	LockService_TakeOver_FullMethodName       = "/mortise.lock.v1.LockService/TakeOver"
 	LockService_SetLimit_FullMethodName       = "/mortise.lock.v1.LockService/SetLimit"
 	LockService_ListSessions_FullMethodName   = "/mortise.lock.v1.LockService/ListSessions"
 	LockService_RevokeSession_FullMethodName  = "/mortise.lock.v1.LockService/RevokeSession"
@@ -104,6 +105,12 @@ type LockServiceClient interface {
 	// starts no lock-delay, and does not shorten one that an earlier expiry started. It ends the minimum hold,
 	// even if the hold itself has already ended.
 	ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error)
+	// TakeOver lets an admin replace a running reservation with a new reservation of the caller's identity, and is
+	// audited. The lock's waiters keep their places. A hold under the old reservation ends as by ForceRelease.
+	//
+	// It fails with RESERVATION_ENDED unless the reservation with the token is running, and with UNIMPLEMENTED below
+	// cluster version 2. It is safe to retry: while the new reservation runs, a repeat returns it and changes nothing.
+	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
 	// SetLimit lets an admin change the limit of a counted lock that has holders or waiters, and is written to the audit
 	// log. A higher limit admits waiters at once. A lower one ends no hold: grants resume when enough permits have been
 	// released. The limit overrides that of all acquires until the lock has no holder and no waiter.
@@ -273,6 +280,16 @@ func (c *lockServiceClient) ForceRelease(ctx context.Context, in *ForceReleaseRe
 	return out, nil
 }
 
+func (c *lockServiceClient) TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TakeOverResponse)
+	err := c.cc.Invoke(ctx, LockService_TakeOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockServiceClient) SetLimit(ctx context.Context, in *SetLimitRequest, opts ...grpc.CallOption) (*SetLimitResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SetLimitResponse)
@@ -364,6 +381,12 @@ type LockServiceServer interface {
 	// starts no lock-delay, and does not shorten one that an earlier expiry started. It ends the minimum hold,
 	// even if the hold itself has already ended.
 	ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error)
+	// TakeOver lets an admin replace a running reservation with a new reservation of the caller's identity, and is
+	// audited. The lock's waiters keep their places. A hold under the old reservation ends as by ForceRelease.
+	//
+	// It fails with RESERVATION_ENDED unless the reservation with the token is running, and with UNIMPLEMENTED below
+	// cluster version 2. It is safe to retry: while the new reservation runs, a repeat returns it and changes nothing.
+	TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
 	// SetLimit lets an admin change the limit of a counted lock that has holders or waiters, and is written to the audit
 	// log. A higher limit admits waiters at once. A lower one ends no hold: grants resume when enough permits have been
 	// released. The limit overrides that of all acquires until the lock has no holder and no waiter.
@@ -431,6 +454,9 @@ func (UnimplementedLockServiceServer) ListStrictOnly(context.Context, *ListStric
 }
 func (UnimplementedLockServiceServer) ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ForceRelease not implemented")
+}
+func (UnimplementedLockServiceServer) TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TakeOver not implemented")
 }
 func (UnimplementedLockServiceServer) SetLimit(context.Context, *SetLimitRequest) (*SetLimitResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetLimit not implemented")
@@ -703,6 +729,24 @@ func _LockService_ForceRelease_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LockService_TakeOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TakeOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).TakeOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LockService_TakeOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).TakeOver(ctx, req.(*TakeOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LockService_SetLimit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SetLimitRequest)
 	if err := dec(in); err != nil {
@@ -815,6 +859,10 @@ var LockService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ForceRelease",
 			Handler:    _LockService_ForceRelease_Handler,
+		},
+		{
+			MethodName: "TakeOver",
+			Handler:    _LockService_TakeOver_Handler,
 		},
 		{
 			MethodName: "SetLimit",

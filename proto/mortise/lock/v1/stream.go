@@ -38,6 +38,8 @@ func NewCall(request proto.Message) *Call {
 		return &Call{Request: &Call_ListStrictOnly{m}}
 	case *ForceReleaseRequest:
 		return &Call{Request: &Call_ForceRelease{m}}
+	case *TakeOverRequest:
+		return &Call{Request: &Call_TakeOver{m}}
 	case *SetLimitRequest:
 		return &Call{Request: &Call_SetLimit{m}}
 	case *ListSessionsRequest:
@@ -77,6 +79,8 @@ func (c *Call) Message() proto.Message {
 		return r.ListStrictOnly
 	case *Call_ForceRelease:
 		return r.ForceRelease
+	case *Call_TakeOver:
+		return r.TakeOver
 	case *Call_SetLimit:
 		return r.SetLimit
 	case *Call_ListSessions:
@@ -122,6 +126,8 @@ func NewReply(result proto.Message) *Reply {
 		return &Reply{Result: &Reply_ListStrictOnly{m}}
 	case *ForceReleaseResponse:
 		return &Reply{Result: &Reply_ForceRelease{m}}
+	case *TakeOverResponse:
+		return &Reply{Result: &Reply_TakeOver{m}}
 	case *SetLimitResponse:
 		return &Reply{Result: &Reply_SetLimit{m}}
 	case *ListSessionsResponse:
@@ -161,6 +167,8 @@ func (r *Reply) Message() proto.Message {
 		return r.ListStrictOnly
 	case *Reply_ForceRelease:
 		return r.ForceRelease
+	case *Reply_TakeOver:
+		return r.TakeOver
 	case *Reply_SetLimit:
 		return r.SetLimit
 	case *Reply_ListSessions:

@@ -727,6 +727,7 @@ type Request struct {
 	//	*Request_Fast
 	//	*Request_SetLimit
 	//	*Request_SetMinHold
+	//	*Request_TakeOver
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -930,6 +931,15 @@ func (x *Request) GetSetMinHold() *SetMinHold {
 	return nil
 }
 
+func (x *Request) GetTakeOver() *TakeOver {
+	if x != nil {
+		if x, ok := x.Op.(*Request_TakeOver); ok {
+			return x.TakeOver
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -990,6 +1000,10 @@ type Request_SetMinHold struct {
 	SetMinHold *SetMinHold `protobuf:"bytes,24,opt,name=set_min_hold,json=setMinHold,proto3,oneof"`
 }
 
+type Request_TakeOver struct {
+	TakeOver *TakeOver `protobuf:"bytes,25,opt,name=take_over,json=takeOver,proto3,oneof"`
+}
+
 func (*Request_Acquire) isRequest_Op() {}
 
 func (*Request_Cancel) isRequest_Op() {}
@@ -1017,6 +1031,8 @@ func (*Request_Fast) isRequest_Op() {}
 func (*Request_SetLimit) isRequest_Op() {}
 
 func (*Request_SetMinHold) isRequest_Op() {}
+
+func (*Request_TakeOver) isRequest_Op() {}
 
 // Fast is an operation on the leader's table of fast locks. It writes nothing to the log. Package proto/fast defines its
 // fields.
@@ -1718,6 +1734,102 @@ func (x *ForceRelease) GetReason() string {
 	return ""
 }
 
+// TakeOver replaces a running reservation on behalf of an admin.
+type TakeOver struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Of the reservation to replace.
+	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// An encoded HoldOptions with the min_hold_ms, reservation_key and value of the new reservation.
+	Options []byte `protobuf:"bytes,3,opt,name=options,proto3" json:"options,omitempty"`
+	// The client name and the owner of the new reservation.
+	Client        string `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
+	Owner         uint64 `protobuf:"varint,5,opt,name=owner,proto3" json:"owner,omitempty"`
+	Actor         string `protobuf:"bytes,6,opt,name=actor,proto3" json:"actor,omitempty"`
+	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOver) Reset() {
+	*x = TakeOver{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOver) ProtoMessage() {}
+
+func (x *TakeOver) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
+func (*TakeOver) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TakeOver) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TakeOver) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *TakeOver) GetOptions() []byte {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *TakeOver) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *TakeOver) GetOwner() uint64 {
+	if x != nil {
+		return x.Owner
+	}
+	return 0
+}
+
+func (x *TakeOver) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *TakeOver) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // SetLimit changes the limit of a counted lock on behalf of an admin.
 type SetLimit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1729,7 +1841,7 @@ type SetLimit struct {
 
 func (x *SetLimit) Reset() {
 	*x = SetLimit{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1741,7 +1853,7 @@ func (x *SetLimit) String() string {
 func (*SetLimit) ProtoMessage() {}
 
 func (x *SetLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1754,7 +1866,7 @@ func (x *SetLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
 func (*SetLimit) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetLimit) GetName() string {
@@ -1784,7 +1896,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1908,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1921,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Describe) GetName() string {
@@ -1852,7 +1964,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1976,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1989,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -1940,7 +2052,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2064,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2077,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1986,7 +2098,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2110,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2123,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CheckToken) GetName() string {
@@ -2042,7 +2154,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2166,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2179,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -2120,6 +2232,7 @@ type Response struct {
 	//	*Response_HoldCheck
 	//	*Response_Fast
 	//	*Response_SetLimit
+	//	*Response_TakeOver
 	Result        isResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2127,7 +2240,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2252,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2265,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2298,6 +2411,15 @@ func (x *Response) GetSetLimit() *v11.SetLimitResponse {
 	return nil
 }
 
+func (x *Response) GetTakeOver() *v11.TakeOverResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Response_TakeOver); ok {
+			return x.TakeOver
+		}
+	}
+	return nil
+}
+
 type isResponse_Result interface {
 	isResponse_Result()
 }
@@ -2350,6 +2472,10 @@ type Response_SetLimit struct {
 	SetLimit *v11.SetLimitResponse `protobuf:"bytes,23,opt,name=set_limit,json=setLimit,proto3,oneof"`
 }
 
+type Response_TakeOver struct {
+	TakeOver *v11.TakeOverResponse `protobuf:"bytes,25,opt,name=take_over,json=takeOver,proto3,oneof"`
+}
+
 func (*Response_Acquire) isResponse_Result() {}
 
 func (*Response_Done) isResponse_Result() {}
@@ -2374,6 +2500,8 @@ func (*Response_Fast) isResponse_Result() {}
 
 func (*Response_SetLimit) isResponse_Result() {}
 
+func (*Response_TakeOver) isResponse_Result() {}
+
 // Done is the result of a successful Cancel or Release.
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2383,7 +2511,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +2523,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +2536,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 type CloseResult struct {
@@ -2424,7 +2552,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2436,7 +2564,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2449,7 +2577,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2495,7 +2623,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2507,7 +2635,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2520,7 +2648,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2601,7 +2729,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2741,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +2754,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Granted) GetToken() uint64 {
@@ -2689,7 +2817,7 @@ type Waiting struct {
 
 func (x *Waiting) Reset() {
 	*x = Waiting{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +2829,7 @@ func (x *Waiting) String() string {
 func (*Waiting) ProtoMessage() {}
 
 func (x *Waiting) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +2842,7 @@ func (x *Waiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
 func (*Waiting) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Waiting) GetPosition() uint64 {
@@ -2772,7 +2900,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2912,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2925,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Ended) GetReason() EndReason {
@@ -2835,7 +2963,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +2975,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +2988,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListResult) GetLocks() []*v11.DescribeResponse {
@@ -2900,7 +3028,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +3040,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +3053,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -2965,7 +3093,7 @@ type HoldCheck struct {
 
 func (x *HoldCheck) Reset() {
 	*x = HoldCheck{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3105,7 @@ func (x *HoldCheck) String() string {
 func (*HoldCheck) ProtoMessage() {}
 
 func (x *HoldCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3118,7 @@ func (x *HoldCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldCheck.ProtoReflect.Descriptor instead.
 func (*HoldCheck) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HoldCheck) GetSessionId() []byte {
@@ -3040,7 +3168,7 @@ type CheckedHold struct {
 
 func (x *CheckedHold) Reset() {
 	*x = CheckedHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3180,7 @@ func (x *CheckedHold) String() string {
 func (*CheckedHold) ProtoMessage() {}
 
 func (x *CheckedHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3193,7 @@ func (x *CheckedHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedHold.ProtoReflect.Descriptor instead.
 func (*CheckedHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CheckedHold) GetState() v11.HoldState {
@@ -3132,7 +3260,7 @@ type HoldCheckResult struct {
 
 func (x *HoldCheckResult) Reset() {
 	*x = HoldCheckResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3144,7 +3272,7 @@ func (x *HoldCheckResult) String() string {
 func (*HoldCheckResult) ProtoMessage() {}
 
 func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3157,7 +3285,7 @@ func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldCheckResult.ProtoReflect.Descriptor instead.
 func (*HoldCheckResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HoldCheckResult) GetRegistration() uint64 {
@@ -3227,7 +3355,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3367,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3380,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3281,7 +3409,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3421,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3434,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3336,7 +3464,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3348,7 +3476,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3361,7 +3489,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3409,7 +3537,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3549,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3562,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3462,7 +3590,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3474,7 +3602,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3487,7 +3615,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3538,7 +3666,7 @@ type ListedTag struct {
 
 func (x *ListedTag) Reset() {
 	*x = ListedTag{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3678,7 @@ func (x *ListedTag) String() string {
 func (*ListedTag) ProtoMessage() {}
 
 func (x *ListedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3691,7 @@ func (x *ListedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedTag.ProtoReflect.Descriptor instead.
 func (*ListedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListedTag) GetShard() uint32 {
@@ -3609,7 +3737,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3621,7 +3749,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3634,7 +3762,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Renewed) GetNumber() uint64 {
@@ -3681,7 +3809,7 @@ type TagResult struct {
 
 func (x *TagResult) Reset() {
 	*x = TagResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3821,7 @@ func (x *TagResult) String() string {
 func (*TagResult) ProtoMessage() {}
 
 func (x *TagResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3834,7 @@ func (x *TagResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagResult.ProtoReflect.Descriptor instead.
 func (*TagResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TagResult) GetEntry() uint32 {
@@ -3747,7 +3875,7 @@ type LossHint struct {
 
 func (x *LossHint) Reset() {
 	*x = LossHint{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3887,7 @@ func (x *LossHint) String() string {
 func (*LossHint) ProtoMessage() {}
 
 func (x *LossHint) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +3900,7 @@ func (x *LossHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossHint.ProtoReflect.Descriptor instead.
 func (*LossHint) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LossHint) GetSessionId() []byte {
@@ -3793,7 +3921,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +3933,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +3946,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -3854,7 +3982,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3994,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +4007,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -3947,7 +4075,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3959,7 +4087,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3972,7 +4100,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -4045,7 +4173,7 @@ type SessionReport struct {
 
 func (x *SessionReport) Reset() {
 	*x = SessionReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4057,7 +4185,7 @@ func (x *SessionReport) String() string {
 func (*SessionReport) ProtoMessage() {}
 
 func (x *SessionReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4070,7 +4198,7 @@ func (x *SessionReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReport.ProtoReflect.Descriptor instead.
 func (*SessionReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SessionReport) GetDigest() uint64 {
@@ -4106,7 +4234,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4246,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4259,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4170,7 +4298,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4182,7 +4310,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4195,7 +4323,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4245,7 +4373,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4257,7 +4385,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4270,7 +4398,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4331,7 +4459,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4343,7 +4471,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4356,7 +4484,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4402,7 +4530,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4414,7 +4542,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4427,7 +4555,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Position) GetRun() uint64 {
@@ -4464,7 +4592,7 @@ type Positions struct {
 
 func (x *Positions) Reset() {
 	*x = Positions{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4476,7 +4604,7 @@ func (x *Positions) String() string {
 func (*Positions) ProtoMessage() {}
 
 func (x *Positions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4489,7 +4617,7 @@ func (x *Positions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Positions.ProtoReflect.Descriptor instead.
 func (*Positions) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Positions) GetRuns() []*Position {
@@ -4517,7 +4645,7 @@ type LastLeaders struct {
 
 func (x *LastLeaders) Reset() {
 	*x = LastLeaders{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4657,7 @@ func (x *LastLeaders) String() string {
 func (*LastLeaders) ProtoMessage() {}
 
 func (x *LastLeaders) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4670,7 @@ func (x *LastLeaders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LastLeaders.ProtoReflect.Descriptor instead.
 func (*LastLeaders) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LastLeaders) GetUnixMs() map[uint32]int64 {
@@ -4568,7 +4696,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4580,7 +4708,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4593,7 +4721,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4649,7 +4777,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4661,7 +4789,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4674,7 +4802,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4703,7 +4831,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +4843,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +4856,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4767,7 +4895,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4779,7 +4907,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4792,7 +4920,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4845,7 +4973,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4857,7 +4985,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4870,7 +4998,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 type BootstrapRequest struct {
@@ -4885,7 +5013,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4897,7 +5025,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4910,7 +5038,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4942,7 +5070,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4954,7 +5082,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4967,7 +5095,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 type StatusRequest struct {
@@ -4980,7 +5108,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4992,7 +5120,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5005,7 +5133,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StatusRequest) GetStoppingNode() uint64 {
@@ -5028,7 +5156,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5040,7 +5168,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5053,7 +5181,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -5098,7 +5226,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5238,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5251,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5160,7 +5288,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5172,7 +5300,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5185,7 +5313,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5217,7 +5345,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5229,7 +5357,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5242,7 +5370,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 type IdentifyResponse struct {
@@ -5267,7 +5395,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5407,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5420,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5359,7 +5487,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +5499,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +5512,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 type PredecessorResponse struct {
@@ -5401,7 +5529,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5413,7 +5541,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5426,7 +5554,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5463,7 +5591,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5475,7 +5603,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5488,7 +5616,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5527,7 +5655,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5539,7 +5667,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5552,7 +5680,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 type ReportRefusalRequest struct {
@@ -5564,7 +5692,7 @@ type ReportRefusalRequest struct {
 
 func (x *ReportRefusalRequest) Reset() {
 	*x = ReportRefusalRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5704,7 @@ func (x *ReportRefusalRequest) String() string {
 func (*ReportRefusalRequest) ProtoMessage() {}
 
 func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5717,7 @@ func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalRequest.ProtoReflect.Descriptor instead.
 func (*ReportRefusalRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReportRefusalRequest) GetRefusal() *v1.Refusal {
@@ -5607,7 +5735,7 @@ type ReportRefusalResponse struct {
 
 func (x *ReportRefusalResponse) Reset() {
 	*x = ReportRefusalResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5747,7 @@ func (x *ReportRefusalResponse) String() string {
 func (*ReportRefusalResponse) ProtoMessage() {}
 
 func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5760,7 @@ func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalResponse.ProtoReflect.Descriptor instead.
 func (*ReportRefusalResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 type UpdateNodeRequest struct {
@@ -5645,7 +5773,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5785,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5798,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -5695,7 +5823,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +5835,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +5848,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 type SetMembersRequest struct {
@@ -5742,7 +5870,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5754,7 +5882,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5767,7 +5895,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5817,7 +5945,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5829,7 +5957,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5842,7 +5970,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5910,7 +6038,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5922,7 +6050,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5935,7 +6063,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -6005,7 +6133,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6017,7 +6145,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6030,7 +6158,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -6071,7 +6199,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6083,7 +6211,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6096,7 +6224,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -6173,7 +6301,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6185,7 +6313,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6198,7 +6326,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -6233,7 +6361,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6245,7 +6373,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6258,7 +6386,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -6295,7 +6423,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6307,7 +6435,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6320,7 +6448,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6361,7 +6489,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6373,7 +6501,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6386,7 +6514,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6447,7 +6575,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6459,7 +6587,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6472,7 +6600,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6528,7 +6656,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6540,7 +6668,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6553,7 +6681,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6706,7 +6834,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6718,7 +6846,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6731,7 +6859,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6766,7 +6894,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6778,7 +6906,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6791,7 +6919,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6859,7 +6987,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6871,7 +6999,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6884,7 +7012,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6988,7 +7116,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7000,7 +7128,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7013,7 +7141,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -7074,7 +7202,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7086,7 +7214,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7099,7 +7227,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *HotName) GetName() string {
@@ -7157,7 +7285,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7169,7 +7297,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7182,7 +7310,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -7217,7 +7345,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7229,7 +7357,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7242,7 +7370,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7273,7 +7401,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7285,7 +7413,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7298,7 +7426,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7370,7 +7498,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xd8\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\x92\b\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1a\n" +
@@ -7395,7 +7523,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fast\x128\n" +
 	"\tset_limit\x18\x17 \x01(\v2\x19.mortise.node.v1.SetLimitH\x00R\bsetLimit\x12?\n" +
 	"\fset_min_hold\x18\x18 \x01(\v2\x1b.mortise.node.v1.SetMinHoldH\x00R\n" +
-	"setMinHoldB\x04\n" +
+	"setMinHold\x128\n" +
+	"\ttake_over\x18\x19 \x01(\v2\x19.mortise.node.v1.TakeOverH\x00R\btakeOverB\x04\n" +
 	"\x02op\"s\n" +
 	"\x04Fast\x12\x12\n" +
 	"\x04verb\x18\x01 \x01(\rR\x04verb\x12\x12\n" +
@@ -7452,7 +7581,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +
 	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"4\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xaa\x01\n" +
+	"\bTakeOver\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x18\n" +
+	"\aoptions\x18\x03 \x01(\fR\aoptions\x12\x16\n" +
+	"\x06client\x18\x04 \x01(\tR\x06client\x12\x14\n" +
+	"\x05owner\x18\x05 \x01(\x04R\x05owner\x12\x14\n" +
+	"\x05actor\x18\x06 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\"4\n" +
 	"\bSetLimit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"Q\n" +
@@ -7480,7 +7617,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
 	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x03 \x01(\fR\tsessionId\"\x9d\a\n" +
+	"session_id\x18\x03 \x01(\fR\tsessionId\"\xdf\a\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -7500,7 +7637,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"hold_check\x18\x14 \x01(\v2 .mortise.node.v1.HoldCheckResultH\x00R\tholdCheck\x121\n" +
 	"\x04fast\x18\x16 \x01(\v2\x1b.mortise.node.v1.FastResultH\x00R\x04fast\x12@\n" +
-	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimitB\b\n" +
+	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimit\x12@\n" +
+	"\ttake_over\x18\x19 \x01(\v2!.mortise.lock.v1.TakeOverResponseH\x00R\btakeOverB\b\n" +
 	"\x06result\"\x06\n" +
 	"\x04Done\"\x9c\x01\n" +
 	"\vCloseResult\x12%\n" +
@@ -7955,7 +8093,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
 	(CheckRenewal)(0),                // 1: mortise.node.v1.CheckRenewal
@@ -7977,274 +8115,278 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*SetMinHold)(nil),               // 17: mortise.node.v1.SetMinHold
 	(*CloseRegistration)(nil),        // 18: mortise.node.v1.CloseRegistration
 	(*ForceRelease)(nil),             // 19: mortise.node.v1.ForceRelease
-	(*SetLimit)(nil),                 // 20: mortise.node.v1.SetLimit
-	(*Describe)(nil),                 // 21: mortise.node.v1.Describe
-	(*List)(nil),                     // 22: mortise.node.v1.List
-	(*Locate)(nil),                   // 23: mortise.node.v1.Locate
-	(*CheckToken)(nil),               // 24: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),        // 25: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                 // 26: mortise.node.v1.Response
-	(*Done)(nil),                     // 27: mortise.node.v1.Done
-	(*CloseResult)(nil),              // 28: mortise.node.v1.CloseResult
-	(*AcquireResult)(nil),            // 29: mortise.node.v1.AcquireResult
-	(*Granted)(nil),                  // 30: mortise.node.v1.Granted
-	(*Waiting)(nil),                  // 31: mortise.node.v1.Waiting
-	(*Ended)(nil),                    // 32: mortise.node.v1.Ended
-	(*ListResult)(nil),               // 33: mortise.node.v1.ListResult
-	(*LocateResult)(nil),             // 34: mortise.node.v1.LocateResult
-	(*HoldCheck)(nil),                // 35: mortise.node.v1.HoldCheck
-	(*CheckedHold)(nil),              // 36: mortise.node.v1.CheckedHold
-	(*HoldCheckResult)(nil),          // 37: mortise.node.v1.HoldCheckResult
-	(*Located)(nil),                  // 38: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),  // 39: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),         // 40: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),               // 41: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                    // 42: mortise.node.v1.Renew
-	(*ListedTag)(nil),                // 43: mortise.node.v1.ListedTag
-	(*Renewed)(nil),                  // 44: mortise.node.v1.Renewed
-	(*TagResult)(nil),                // 45: mortise.node.v1.TagResult
-	(*LossHint)(nil),                 // 46: mortise.node.v1.LossHint
-	(*QuotaSubject)(nil),             // 47: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),         // 48: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),            // 49: mortise.node.v1.AccountReport
-	(*SessionReport)(nil),            // 50: mortise.node.v1.SessionReport
-	(*Traffic)(nil),                  // 51: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),        // 52: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),             // 53: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),              // 54: mortise.node.v1.RaftRequest
-	(*Position)(nil),                 // 55: mortise.node.v1.Position
-	(*Positions)(nil),                // 56: mortise.node.v1.Positions
-	(*LastLeaders)(nil),              // 57: mortise.node.v1.LastLeaders
-	(*RaftHello)(nil),                // 58: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),             // 59: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),          // 60: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),           // 61: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),         // 62: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),         // 63: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),        // 64: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),            // 65: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),       // 66: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),      // 67: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),           // 68: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),          // 69: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),         // 70: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),       // 71: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),      // 72: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),        // 73: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),       // 74: mortise.node.v1.ReportExitResponse
-	(*ReportRefusalRequest)(nil),     // 75: mortise.node.v1.ReportRefusalRequest
-	(*ReportRefusalResponse)(nil),    // 76: mortise.node.v1.ReportRefusalResponse
-	(*UpdateNodeRequest)(nil),        // 77: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),       // 78: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),        // 79: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),       // 80: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),             // 81: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),    // 82: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),   // 83: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),        // 84: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),       // 85: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),     // 86: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),    // 87: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),              // 88: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),             // 89: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                // 90: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),             // 91: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),          // 92: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),              // 93: mortise.node.v1.CallerCount
-	(*HotName)(nil),                  // 94: mortise.node.v1.HotName
-	(*JoinRequest)(nil),              // 95: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),             // 96: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                 // 97: mortise.node.v1.InitPlan
-	nil,                              // 98: mortise.node.v1.Positions.PeersEntry
-	nil,                              // 99: mortise.node.v1.LastLeaders.UnixMsEntry
-	(*v1.GatewayStatus)(nil),         // 100: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),              // 101: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),        // 102: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),              // 103: mortise.lock.v1.Failure
-	(*v11.Holder)(nil),               // 104: mortise.lock.v1.Holder
-	(v11.Mode)(0),                    // 105: mortise.lock.v1.Mode
-	(v11.LostReason)(0),              // 106: mortise.lock.v1.LostReason
-	(v11.ListOrder)(0),               // 107: mortise.lock.v1.ListOrder
-	(*v11.DescribeResponse)(nil),     // 108: mortise.lock.v1.DescribeResponse
-	(*v11.CheckTokenResponse)(nil),   // 109: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil), // 110: mortise.lock.v1.ForceReleaseResponse
-	(*v11.SetLimitResponse)(nil),     // 111: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),             // 112: mortise.lock.v1.LostHold
-	(*v11.Reservation)(nil),          // 113: mortise.lock.v1.Reservation
-	(*v1.Selector)(nil),              // 114: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 115: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 116: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 117: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 118: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 119: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 120: mortise.placement.v1.NodeStatus
-	(*v1.Lineage)(nil),               // 121: mortise.placement.v1.Lineage
-	(*v1.Refusal)(nil),               // 122: mortise.placement.v1.Refusal
-	(*v1.UpdateNodeCommand)(nil),     // 123: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 124: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 125: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 126: mortise.placement.v1.Node
+	(*TakeOver)(nil),                 // 20: mortise.node.v1.TakeOver
+	(*SetLimit)(nil),                 // 21: mortise.node.v1.SetLimit
+	(*Describe)(nil),                 // 22: mortise.node.v1.Describe
+	(*List)(nil),                     // 23: mortise.node.v1.List
+	(*Locate)(nil),                   // 24: mortise.node.v1.Locate
+	(*CheckToken)(nil),               // 25: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),        // 26: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                 // 27: mortise.node.v1.Response
+	(*Done)(nil),                     // 28: mortise.node.v1.Done
+	(*CloseResult)(nil),              // 29: mortise.node.v1.CloseResult
+	(*AcquireResult)(nil),            // 30: mortise.node.v1.AcquireResult
+	(*Granted)(nil),                  // 31: mortise.node.v1.Granted
+	(*Waiting)(nil),                  // 32: mortise.node.v1.Waiting
+	(*Ended)(nil),                    // 33: mortise.node.v1.Ended
+	(*ListResult)(nil),               // 34: mortise.node.v1.ListResult
+	(*LocateResult)(nil),             // 35: mortise.node.v1.LocateResult
+	(*HoldCheck)(nil),                // 36: mortise.node.v1.HoldCheck
+	(*CheckedHold)(nil),              // 37: mortise.node.v1.CheckedHold
+	(*HoldCheckResult)(nil),          // 38: mortise.node.v1.HoldCheckResult
+	(*Located)(nil),                  // 39: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),  // 40: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),         // 41: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),               // 42: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                    // 43: mortise.node.v1.Renew
+	(*ListedTag)(nil),                // 44: mortise.node.v1.ListedTag
+	(*Renewed)(nil),                  // 45: mortise.node.v1.Renewed
+	(*TagResult)(nil),                // 46: mortise.node.v1.TagResult
+	(*LossHint)(nil),                 // 47: mortise.node.v1.LossHint
+	(*QuotaSubject)(nil),             // 48: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),         // 49: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),            // 50: mortise.node.v1.AccountReport
+	(*SessionReport)(nil),            // 51: mortise.node.v1.SessionReport
+	(*Traffic)(nil),                  // 52: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),        // 53: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),             // 54: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),              // 55: mortise.node.v1.RaftRequest
+	(*Position)(nil),                 // 56: mortise.node.v1.Position
+	(*Positions)(nil),                // 57: mortise.node.v1.Positions
+	(*LastLeaders)(nil),              // 58: mortise.node.v1.LastLeaders
+	(*RaftHello)(nil),                // 59: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),             // 60: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),          // 61: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),           // 62: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),         // 63: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),         // 64: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),        // 65: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),            // 66: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),       // 67: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),      // 68: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),           // 69: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),          // 70: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),         // 71: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),       // 72: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),      // 73: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),        // 74: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 75: mortise.node.v1.ReportExitResponse
+	(*ReportRefusalRequest)(nil),     // 76: mortise.node.v1.ReportRefusalRequest
+	(*ReportRefusalResponse)(nil),    // 77: mortise.node.v1.ReportRefusalResponse
+	(*UpdateNodeRequest)(nil),        // 78: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 79: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),        // 80: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),       // 81: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),             // 82: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),    // 83: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),   // 84: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),        // 85: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),       // 86: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),     // 87: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),    // 88: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),              // 89: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),             // 90: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                // 91: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 92: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 93: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 94: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 95: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 96: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 97: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 98: mortise.node.v1.InitPlan
+	nil,                              // 99: mortise.node.v1.Positions.PeersEntry
+	nil,                              // 100: mortise.node.v1.LastLeaders.UnixMsEntry
+	(*v1.GatewayStatus)(nil),         // 101: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 102: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 103: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 104: mortise.lock.v1.Failure
+	(*v11.Holder)(nil),               // 105: mortise.lock.v1.Holder
+	(v11.Mode)(0),                    // 106: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 107: mortise.lock.v1.LostReason
+	(v11.ListOrder)(0),               // 108: mortise.lock.v1.ListOrder
+	(*v11.DescribeResponse)(nil),     // 109: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 110: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 111: mortise.lock.v1.ForceReleaseResponse
+	(*v11.SetLimitResponse)(nil),     // 112: mortise.lock.v1.SetLimitResponse
+	(*v11.TakeOverResponse)(nil),     // 113: mortise.lock.v1.TakeOverResponse
+	(*v11.LostHold)(nil),             // 114: mortise.lock.v1.LostHold
+	(*v11.Reservation)(nil),          // 115: mortise.lock.v1.Reservation
+	(*v1.Selector)(nil),              // 116: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 117: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 118: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 119: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 120: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 121: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 122: mortise.placement.v1.NodeStatus
+	(*v1.Lineage)(nil),               // 123: mortise.placement.v1.Lineage
+	(*v1.Refusal)(nil),               // 124: mortise.placement.v1.Refusal
+	(*v1.UpdateNodeCommand)(nil),     // 125: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 126: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 127: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 128: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	100, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	101, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	101, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	102, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	41,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	102, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	42,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	103, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	26,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	44,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	46,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
+	27,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	45,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	47,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
 	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	103, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	104, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	14,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	15,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
 	16,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
 	18,  // 15: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
 	19,  // 16: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	21,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	22,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	23,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	24,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	25,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	35,  // 22: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
+	22,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	23,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	24,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	25,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	26,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	36,  // 22: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
 	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	20,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	21,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
 	17,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
-	104, // 26: mortise.node.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
-	13,  // 27: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 28: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	105, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	13,  // 30: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 31: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	13,  // 32: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 33: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	13,  // 34: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
-	106, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	107, // 36: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
-	103, // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	8,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	29,  // 39: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	27,  // 40: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	108, // 41: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	33,  // 42: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	34,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	109, // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	110, // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	39,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	28,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	37,  // 48: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
-	12,  // 49: mortise.node.v1.Response.fast:type_name -> mortise.node.v1.FastResult
-	111, // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	112, // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	30,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
-	31,  // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
-	32,  // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	113, // 55: mortise.node.v1.Granted.reservation:type_name -> mortise.lock.v1.Reservation
-	104, // 56: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
-	113, // 57: mortise.node.v1.Waiting.reservation:type_name -> mortise.lock.v1.Reservation
-	0,   // 58: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	104, // 59: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	113, // 60: mortise.node.v1.Ended.reservation:type_name -> mortise.lock.v1.Reservation
-	108, // 61: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	114, // 62: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	38,  // 63: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	8,   // 64: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 65: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
-	115, // 66: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
-	116, // 67: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
-	106, // 68: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
-	36,  // 69: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
-	115, // 70: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
-	40,  // 71: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	42,  // 72: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	43,  // 73: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
-	8,   // 74: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	45,  // 75: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	117, // 76: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	118, // 77: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	49,  // 78: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	51,  // 79: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	47,  // 80: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	50,  // 81: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	47,  // 82: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	53,  // 83: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	47,  // 84: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	51,  // 85: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	58,  // 86: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	55,  // 87: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	98,  // 88: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	99,  // 89: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
-	55,  // 90: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	55,  // 91: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	55,  // 92: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	61,  // 93: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	119, // 94: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	114, // 95: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	120, // 96: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	121, // 97: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
-	122, // 98: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
-	123, // 99: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	124, // 100: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	81,  // 101: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	125, // 102: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	114, // 103: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	114, // 104: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	91,  // 105: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	92,  // 106: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	90,  // 107: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	93,  // 108: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 109: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	91,  // 110: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	94,  // 111: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	126, // 112: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	119, // 113: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	119, // 114: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	55,  // 115: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	5,   // 116: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	48,  // 117: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 118: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	54,  // 119: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	60,  // 120: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	63,  // 121: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	65,  // 122: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	66,  // 123: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	69,  // 124: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	71,  // 125: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	73,  // 126: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	75,  // 127: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
-	77,  // 128: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	79,  // 129: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	82,  // 130: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	84,  // 131: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	86,  // 132: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	88,  // 133: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	95,  // 134: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 135: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	52,  // 136: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 137: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	59,  // 138: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	62,  // 139: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	64,  // 140: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	68,  // 141: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	67,  // 142: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	70,  // 143: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	72,  // 144: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	74,  // 145: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	76,  // 146: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
-	78,  // 147: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	80,  // 148: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	83,  // 149: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	85,  // 150: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	87,  // 151: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	89,  // 152: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	96,  // 153: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	135, // [135:154] is the sub-list for method output_type
-	116, // [116:135] is the sub-list for method input_type
-	116, // [116:116] is the sub-list for extension type_name
-	116, // [116:116] is the sub-list for extension extendee
-	0,   // [0:116] is the sub-list for field type_name
+	20,  // 26: mortise.node.v1.Request.take_over:type_name -> mortise.node.v1.TakeOver
+	105, // 27: mortise.node.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
+	13,  // 28: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 29: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	106, // 30: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	13,  // 31: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 32: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	13,  // 33: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 34: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	13,  // 35: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
+	107, // 36: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	108, // 37: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
+	104, // 38: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	8,   // 39: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	30,  // 40: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	28,  // 41: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	109, // 42: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	34,  // 43: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	35,  // 44: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	110, // 45: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	111, // 46: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	40,  // 47: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	29,  // 48: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	38,  // 49: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
+	12,  // 50: mortise.node.v1.Response.fast:type_name -> mortise.node.v1.FastResult
+	112, // 51: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	113, // 52: mortise.node.v1.Response.take_over:type_name -> mortise.lock.v1.TakeOverResponse
+	114, // 53: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	31,  // 54: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
+	32,  // 55: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
+	33,  // 56: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
+	115, // 57: mortise.node.v1.Granted.reservation:type_name -> mortise.lock.v1.Reservation
+	105, // 58: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	115, // 59: mortise.node.v1.Waiting.reservation:type_name -> mortise.lock.v1.Reservation
+	0,   // 60: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
+	105, // 61: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	115, // 62: mortise.node.v1.Ended.reservation:type_name -> mortise.lock.v1.Reservation
+	109, // 63: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	116, // 64: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	39,  // 65: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 66: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 67: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
+	117, // 68: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	118, // 69: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	107, // 70: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	37,  // 71: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
+	117, // 72: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
+	41,  // 73: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	43,  // 74: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	44,  // 75: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 76: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	46,  // 77: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	119, // 78: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	120, // 79: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	50,  // 80: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	52,  // 81: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	48,  // 82: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	51,  // 83: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	48,  // 84: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	54,  // 85: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	48,  // 86: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	52,  // 87: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	59,  // 88: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	56,  // 89: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	99,  // 90: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	100, // 91: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
+	56,  // 92: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	56,  // 93: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	56,  // 94: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	62,  // 95: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	121, // 96: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	116, // 97: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	122, // 98: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	123, // 99: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
+	124, // 100: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
+	125, // 101: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	126, // 102: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	82,  // 103: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	127, // 104: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	116, // 105: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	116, // 106: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	92,  // 107: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	93,  // 108: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	91,  // 109: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	94,  // 110: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 111: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	92,  // 112: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	95,  // 113: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	128, // 114: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	121, // 115: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	121, // 116: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	56,  // 117: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 118: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	49,  // 119: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 120: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	55,  // 121: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	61,  // 122: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	64,  // 123: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	66,  // 124: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	67,  // 125: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	70,  // 126: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	72,  // 127: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	74,  // 128: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	76,  // 129: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
+	78,  // 130: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	80,  // 131: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	83,  // 132: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	85,  // 133: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	87,  // 134: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	89,  // 135: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	96,  // 136: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 137: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	53,  // 138: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 139: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	60,  // 140: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	63,  // 141: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	65,  // 142: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	69,  // 143: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	68,  // 144: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	71,  // 145: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	73,  // 146: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	75,  // 147: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	77,  // 148: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
+	79,  // 149: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	81,  // 150: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	84,  // 151: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	86,  // 152: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	88,  // 153: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	90,  // 154: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	97,  // 155: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	137, // [137:156] is the sub-list for method output_type
+	118, // [118:137] is the sub-list for method input_type
+	118, // [118:118] is the sub-list for extension type_name
+	118, // [118:118] is the sub-list for extension extendee
+	0,   // [0:118] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8267,8 +8409,9 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Fast)(nil),
 		(*Request_SetLimit)(nil),
 		(*Request_SetMinHold)(nil),
+		(*Request_TakeOver)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[24].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[25].OneofWrappers = []any{
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
 		(*Response_Describe)(nil),
@@ -8281,22 +8424,23 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_HoldCheck)(nil),
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
+		(*Response_TakeOver)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[27].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[28].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[51].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[65].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[68].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[52].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[66].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[69].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   98,
+			NumMessages:   99,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

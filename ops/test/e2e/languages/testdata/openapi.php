@@ -46,6 +46,11 @@ $token = $api->acquire(new AcquireRequest($session + $lock + ['min_hold_ms' => 6
 $api->setMinHold(new SetMinHoldRequest($lock + ['token' => $token, 'seq' => 1, 'min_hold_ms' => 0]));
 expect(1, $api->forceRelease(new ForceReleaseRequest($lock + ['reason' => 'test']))->getHoldsReleased());
 
+$lock = ['name' => 'php/reserved', 'min_hold_ms' => 600000, 'reservation_key' => 7];
+$token = $api->acquire(new AcquireRequest($session + $lock))->getToken();
+$takeOver = new TakeOverRequest($lock + ['token' => $token, 'client' => 'on-call', 'reason' => 'test']);
+expect($token, $api->takeOver($takeOver)->getReplaced()->getToken());
+
 $lock = ['name' => 'php/counted'];
 $api->acquire(new AcquireRequest($session + $lock + ['mode' => 'counted', 'limit' => 2]));
 expect(2, $api->setLimit(new SetLimitRequest($lock + ['limit' => 3, 'reason' => 'test']))->getPreviousLimit());

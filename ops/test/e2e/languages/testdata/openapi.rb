@@ -47,6 +47,9 @@ name = "ruby/reserved"
 grant = api.acquire(AcquireRequest.new(session_id:, name:, min_hold_ms: 600_000, reservation_key: 2**53 - 1))
 api.release(ReleaseRequest.new(name:, token: grant.token))
 expect grant.handle, api.describe(name).reservation.handle
+take_over = TakeOverRequest.new(name:, token: grant.token, reservation_key: 7, min_hold_ms: 1000, client: "on-call",
+                                value: "frozen", reason: "test")
+expect "frozen", api.take_over(take_over).reservation.value
 
 name = "ruby/counted"
 api.acquire(AcquireRequest.new(session_id:, name:, mode: "counted", limit: 2))
