@@ -120,7 +120,8 @@ func TestMinHoldAndLockDelayCoverEveryName(t *testing.T) {
 func TestSetResumesAfterASuspension(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := mortisetest.NewServer(t)
-		grants, err := server.Client("cli").LockAll(t.Context(), []string{"a", "b"}, mortise.WithMaxSuspend(time.Minute))
+		c := server.Client("cli")
+		grants, err := c.LockAll(t.Context(), []string{"a", "b"}, mortise.WithMaxSuspend(time.Minute))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -144,7 +144,8 @@ func produceEvents(t *testing.T, db *sql.DB) (stop func()) {
 				return
 			case <-tick:
 			}
-			_, err := db.Exec("INSERT INTO event SELECT part, max(number) + 1, 1 + random() * 1e9 FROM event GROUP BY part")
+			_, err := db.Exec(
+				"INSERT INTO event SELECT part, max(number) + 1, 1 + random() * 1e9 FROM event GROUP BY part")
 			if err != nil {
 				t.Error(err)
 			}
