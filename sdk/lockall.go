@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/mortise-lock/mortise/sdk/core"
@@ -26,7 +27,8 @@ const maxTries = 4096
 //
 // LockAll is not atomic: other clients see the first locks held while it waits for the rest. If an acquire fails, or
 // one of the first locks is lost meanwhile, LockAll releases the others and returns that error. Once ctx has ended,
-// it does not wait for those releases. The released locks leave no minimum hold and no lock-delay.
+// it does not wait for those releases. The released locks leave no minimum hold and no lock-delay. A full
+// quota of holds fails a call with several names, whereas Lock waits for room.
 func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
 	return lockAll(ctx, c, c.ns, names, opts)
 }
@@ -86,10 +88,13 @@ func lockAll(ctx context.Context, l locker, ns string, names []string, opts []Ac
 	defer context.AfterFunc(gs.ctx.inner, stopWaiting)()
 	opts = withLaterUse(opts)
 	for batch := maxTries; len(gs.grants) < len(names); {
-		if rest := names[len(gs.grants):]; len(rest) > 1 {
+		if rest := names[len(gs.grants):]; len(names) > 1 {
 			tried := rest[:min(batch, len(rest))]
-			kept := tryPrefix(wait, l, tried, opts)
+			kept, err := tryPrefix(wait, l, tried, opts)
 			gs.add(kept...)
+			if err != nil && (wait.Err() != nil || exceedsHolds(err)) {
+				return nil, cmp.Or(gs.Err(), explainTimeout(err))
+			}
 			// Under contention, the wasted tries stay proportional to the progress.
 			batch = min(8*(len(kept)+1), maxTries)
 			if len(kept) == len(tried) {
@@ -116,18 +121,33 @@ func lockAll(ctx context.Context, l locker, ns string, names []string, opts []Ac
 	return gs, nil
 }
 
-// tryPrefix tries all names at once, and returns the grants before the first failure. It discards the later grants. The
-// caller then waits for the name that has failed, and so learns of an error that is permanent.
-func tryPrefix(ctx context.Context, l locker, names []string, opts []AcquireOption) []*Grant {
+// exceedsHolds reports whether a quota of holds has caused err. A call that has other holds must not wait for room,
+// because such calls could keep the quota full for ever.
+func exceedsHolds(err error) bool {
+	limit, _ := ExceededLimit(err)
+	return strings.HasSuffix(limit, "holds")
+}
+
+// explainTimeout adds the usual cause to the error of an acquire that began after the deadline of the whole call.
+func explainTimeout(err error) error {
+	if err == context.DeadlineExceeded { // a wrapped error has its cause
+		return fmt.Errorf("%w: %w", err, ErrUnavailable)
+	}
+	return err
+}
+
+// tryPrefix tries all names at once, and returns the first failure and the grants before it. It discards later grants.
+func tryPrefix(ctx context.Context, l locker, names []string, opts []AcquireOption) ([]*Grant, error) {
 	opts = append(slices.Clip(opts), WithOnQueued(nil)) // a callback must not panic on another goroutine
 	tries, cancel := context.WithCancel(ctx)
 	defer cancel()
 	grants, done := make([]*Grant, len(names)), make([]chan struct{}, len(names))
+	errs := make([]error, len(names)+1)
 	var wg sync.WaitGroup
 	for i, name := range names {
 		done[i] = make(chan struct{})
 		wg.Go(func() {
-			grants[i], _ = l.TryLock(tries, name, opts...)
+			grants[i], errs[i] = l.TryLock(tries, name, opts...)
 			close(done[i])
 		})
 	}
@@ -148,7 +168,7 @@ func tryPrefix(ctx context.Context, l locker, names []string, opts []AcquireOpti
 		}
 	}
 	wg.Wait()
-	return grants[:failed]
+	return grants[:failed], errs[failed]
 }
 
 // add appends the grants of the next names.

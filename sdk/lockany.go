@@ -64,7 +64,7 @@ func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []
 	kind := acquireKind{mode: Counted, wait: wait, permits: Permits{Take: 1, Of: len(names)}}
 	permit, err := c.acquire(inner, p.name, kind, []AcquireOption{WithOnQueued(p.onQueued)})
 	if err != nil {
-		return nil, p.explain(err)
+		return nil, p.explain(ctx, err)
 	}
 	defer func() {
 		if g == nil { // deferred, because onQueued may panic
@@ -78,7 +78,7 @@ func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []
 		won, err = p.tryFree(inner, names)
 	}
 	if err != nil {
-		return nil, p.explain(err)
+		return nil, p.explain(ctx, err)
 	}
 	if err := use(ctx, won); err != nil {
 		return nil, err
@@ -97,19 +97,27 @@ func poolName(prefix string, names []string) string {
 	return strings.ToValidUTF8(names[0][:min(room, len(names[0]))], "") + suffix
 }
 
-func (p *namePool) explain(err error) error {
-	if errors.Is(err, ErrHeld) {
-		return fmt.Errorf("mortise: none of the %d names is free: %w", len(p.names), err)
+// explain makes an error refer to the caller's names instead of the pool's own locks.
+func (p *namePool) explain(ctx context.Context, err error) error {
+	held, ok := errors.AsType[*HeldError](err)
+	if !ok {
+		return explainTimeout(err)
 	}
-	return err
+	if prefix := namespacePrefix(p.c.ns); strings.HasPrefix(held.Name, prefix+p.name) {
+		err = &HeldError{Name: prefix + p.names[0], Position: held.Position}
+		if cause := context.Cause(ctx); cause != nil {
+			err = fmt.Errorf("%w: %w", cause, err)
+		}
+	}
+	return fmt.Errorf("mortise: none of the %d names is free: %w", len(p.names), err)
 }
 
 // await finds a name for a caller that has a permit. Unless other programs use the names, a guess succeeds.
 func (p *namePool) await(ctx context.Context) (*Grant, error) {
 	for range guesses {
 		g, err := p.guess(ctx)
-		if limit, _ := ExceededLimit(err); g != nil || strings.HasSuffix(limit, "holds") {
-			return g, err // the waits for permits can keep that quota full for ever
+		if g != nil || exceedsHolds(err) || err != nil && ctx.Err() != nil && !errors.Is(err, errTurnTaken) {
+			return g, err
 		}
 		held, ok := errors.AsType[*HeldError](err)
 		if errors.Is(err, errTurnTaken) || ok && (held.Reservation != nil || held.Holder.HeldFor > listingDelay) {

@@ -19,6 +19,8 @@ const MaxPartitions = 10_000
 // ErrRebalanced is the cause of the context of Group.Work when its partition is to move to another worker.
 var ErrRebalanced = errors.New("mortise: the partition is moving to another worker")
 
+var errWorkExited = errors.New("mortise: Group.Work has exited its goroutine")
+
 // Group describes this worker's part in a group that shares partitions. See [Client.Share].
 type Group struct {
 	// Name identifies the group. Partition i is the exclusive lock Name/i, and the workers hold Name/members.
@@ -38,7 +40,7 @@ type Group struct {
 //
 // It returns the cause of ctx when ctx ends, the result of a Work that returns before its context has ended, and
 // [ErrInvalid] if the group runs with another number of partitions. Other errors are as for [Client.Campaign]. It
-// returns after every Work has returned and its lock has been released.
+// returns, or joins again after a lost membership, only when every Work has returned.
 func (c *Client) Share(ctx context.Context, group Group) error {
 	group.Options = append(slices.Clip(group.Options), requireStrict("Share"))
 	set, badOption := settingsOf(group.Options)
@@ -56,6 +58,7 @@ func (c *Client) Share(ctx context.Context, group Group) error {
 		membership, err := c.Acquire(ctx, group.Name+"/members", Permits{Take: 1, Of: group.Partitions}, suspension)
 		again := revoked(err)
 		if err == nil {
+			membership.inScope.Store(true) // a close must not release it before the tasks have returned
 			m := &member{c: c, group: group, grant: membership, tasks: map[int]context.CancelCauseFunc{}}
 			again, err = m.run(ctx)
 		} else if Reason(err) == reason.LimitMismatch {
@@ -100,11 +103,11 @@ type taskEnd struct {
 }
 
 // run keeps the member's share until the call or the membership ends. It reports whether to join again.
-func (m *member) run(caller context.Context) (again bool, _ error) {
-	ctx, cancel := context.WithCancel(caller)
+func (m *member) run(caller context.Context) (again bool, result error) {
+	ctx, cancel := context.WithCancelCause(caller)
 	ended, views, searched := make(chan taskEnd), make(chan view), make(chan search, 1)
 	defer func() {
-		cancel()
+		cancel(result)
 		// The membership ends last, so that workers with another number of partitions cannot start beside a task. A
 		// stuck task must not keep the other partitions without an owner, however.
 		defer time.AfterFunc(DefaultStepDownGrace, m.grant.discard).Stop()
@@ -178,6 +181,8 @@ func (m *member) forget(end taskEnd) {
 	m.kept = slices.DeleteFunc(m.kept, func(p int) bool { return p == end.partition })
 	if end.worked {
 		m.pause, m.due, m.free = m.minPause, nil, nil
+	} else if errors.Is(end.err, ErrQuota) { // the quota would reject the other free partitions too
+		m.pause, m.due, m.free = maxSearchPause, nil, nil
 	}
 }
 
@@ -202,7 +207,11 @@ func (m *member) balance(ctx context.Context, ended chan<- taskEnd) {
 		p := m.free[0]
 		task, stop := context.WithCancelCause(ctx)
 		m.tasks[p], m.kept = stop, append(m.kept, p)
-		go func() { ended <- m.own(task, p) }()
+		go func() {
+			end := taskEnd{partition: p, err: errWorkExited}
+			defer func() { ended <- end }()
+			end = m.own(task, p)
+		}()
 	}
 }
 

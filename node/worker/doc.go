@@ -101,7 +101,7 @@
 //
 // Every step handles raft messages, ticks, renewals and expiries, because leadership and leases depend on them. A step
 // handles only Limits.StepRequests other requests, and the rest wait in priority queues (admission.go). The tiers share
-// those queues, which the gateways' limits keep short. A worker rejects a request for lack of room, never for its age.
+// those queues, which the gateways' limits keep short. A worker rejects a command only for lack of room.
 // Every queue is divided among accounts, so that one caller cannot fill it (budget.go). See docs/internals/overload.md.
 //
 // # Membership

@@ -87,6 +87,7 @@ var contract = []scenario{
 	{"lock-all holds no later name while it waits, and leaves no minimum hold there", strictOnly(lockAllKeepsPrefix)},
 	{"lock-alls of overlapping sets all finish", lockAllsOverlap},
 	{"an empty or oversized set names the limit", strictOnly(setLimits)},
+	{"lock-all and lock-any fail at a full quota of holds", strictOnly(setsFailAtQuota)},
 	{"lock-any grants each free name once, and then waits", strictOnly(lockAnyFillsPool)},
 	{"lock-any serves callers in arrival order, together with another language", strictOnly(lockAnyKeepsOrder)},
 	{"lock-any does not pass callers that have found no name", strictOnly(lockAnyYieldsToTurn)},

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -94,6 +95,18 @@ func setLimits(t *trial) {
 	c.start(request{Op: opShare}).returns(errInvalid).saying(`10,?000`)
 	c.start(request{Op: opShare, Partitions: mortise.MaxPartitions + 1}).returns(errInvalid).saying(`10,?000`)
 	t.awaitInUse()
+}
+
+func setsFailAtQuota(t *trial) {
+	c := cluster.Start(t.test, 1)
+	_, errs, status := cluster.CLI(t.test, c.ClientEnv(cluster.Admin), "quota", "set", "prefix", t.name+"/", "--holds", "1",
+		"--yes")
+	t.require(status == 0, "quota set: %s", errs)
+	client := t.open(request{Endpoint: t.endpoint(t.driver.sdk.addresses(c.Servers[0])[0])})
+	client.start(request{Op: opLock, Name: t.name + "/other"}).succeeds()
+	pause(settleTime) // until the quota counts that hold
+	client.start(request{Op: opLockAll, Names: t.set(2)}).returns(errQuota).saying("holds")
+	client.start(request{Op: opLockAny, Names: t.set(2), Timeout: second}).returns(errQuota).saying("holds")
 }
 
 func setsRefuseFastTier(t *trial) {
@@ -225,7 +238,8 @@ func lockAnyTries(t *trial) {
 	c, names := t.open(request{}), t.set(8)
 	holders := c.fill(request{Names: names, Try: true})
 	for range 10 {
-		c.start(request{Op: opLockAny, Names: names, Try: true}).returns(errHeld).atOnce()
+		full := c.start(request{Op: opLockAny, Names: names, Try: true}).returns(errHeld).atOnce()
+		t.require(!strings.Contains(full.result.Message, "#pool-"), "the error is %q", full.result.Message)
 		holders[0].do(opRelease).succeeds()
 		holders[0] = c.start(request{Op: opLockAny, Names: names, Try: true}).succeeds()
 	}
@@ -367,6 +381,8 @@ func closeStopsShare(t *trial) {
 	pause(settleTime / 4)
 	current, _ := t.locks.CheckToken(t.test.Context(), &lockv1.CheckTokenRequest{Name: t.name + "/0", Token: tokens[0]})
 	t.require(current.GetCurrent() || len(w.worked.now()) < 2, "the lock has ended before its function")
+	members, _ := t.locks.Describe(t.test.Context(), &lockv1.DescribeRequest{Name: t.name + "/members"})
+	t.require(len(members.GetHolders()) == 1 || len(w.worked.now()) < 2, "the membership has ended before the functions")
 	closing.succeeds()
 	w.returns(succeeded, errClosed, errCancelled)
 	t.awaitInUse()

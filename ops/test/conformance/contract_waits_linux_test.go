@@ -108,6 +108,10 @@ func limitHolds(o obstacle) func(*trial) {
 		defer end()
 		c.start(request{Op: opLock, Timeout: second}).returns(errUnavailable).within(second)
 		c.start(request{Op: opLockAll, Names: []string{t.name}, Timeout: second}).returns(errUnavailable).within(second)
+		c.start(request{Op: opLockAll, Names: t.set(2), Timeout: second}).returns(errUnavailable).within(second)
+		if !t.fast() {
+			c.start(request{Op: opLockAny, Names: t.set(2), Timeout: second}).returns(errUnavailable).within(second)
+		}
 	}
 }
 
