@@ -63,7 +63,7 @@ func TestSummaries(t *testing.T) {
 	}
 	lines := map[string]string{ // the other summaries compare with systems or rows that have no result
 		"replicated": "| pairs/s, 256 workers | 600 | 300 | 200 | 2.00 | 3.00 |",
-		"floor":      "| pairs/s, 256 workers | 600 | 900 | 1,800 | 0.33 |",
+		"floor":      "| pairs/s, 256 workers | 900 | 1,800 | 0.67 | 0.33 |",
 	}
 	for _, s := range summaries {
 		table, want := padding.ReplaceAllString(s.table(results{"workers-256": res}), "$1$2"), lines[s.name]

@@ -89,7 +89,7 @@ func (all results) pages() map[string]map[string]string {
 	for _, s := range summaries {
 		tables[s.name] = s.table(all)
 	}
-	tables["sdks"], tables["fast"], tables["balancing"] = sdkSummary(all), fastTable(all), balancingTable(all)
+	tables["sdks"], tables["fast"], tables["target"] = sdkSummary(all), fastTable(all), targetVerdict(all["target"])
 	for _, r := range rows {
 		if len(r.published) > 0 && len(all[r.name].Samples) > 0 {
 			r.columns = r.published
@@ -100,7 +100,7 @@ func (all results) pages() map[string]map[string]string {
 	delete(tables, "floor")
 	return map[string]map[string]string{
 		"benchmarks.md":             tables,
-		"../operate/sizing.md":      {"cpu": sizingTable(all)},
+		"../operate/sizing.md":      {"cpu": sizingTable(all), "idle": idleTable(all)},
 		"../../README.md":           {"throughput": readmeSentence(all)},
 		"../../ops/bench/README.md": {"floor": floorTable},
 	}

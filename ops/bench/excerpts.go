@@ -1,9 +1,6 @@
 package main
 
-import (
-	"fmt"
-	"slices"
-)
+import "fmt"
 
 // cell formats the median of a trial, or nothing if it has no sample.
 func (r result) cell(k key, m metric) string {
@@ -22,17 +19,26 @@ func readmeSentence(all results) string {
 		rate(mortise), rate(etcd), rate(zooKeeper))
 }
 
-// sizingTable has the servers' CPU use under several loads.
+// sizingTable has the servers' CPU use under the loads from which the sizing guide derives its rule for cores.
 func sizingTable(all results) string {
 	lines := [][]string{{"load", throughput.label, serverCores.label}}
 	add := func(label, row string, x int) {
 		k := key{System: mortise.name, X: x}
 		lines = append(lines, []string{label, all[row].cell(k, throughput), all[row].cell(k, serverCores)})
 	}
-	add("256 callers that share a few connections, at the highest throughput", "workers-256", 0)
-	add("1,200 connections with one caller each, at the highest throughput", "connections", 0)
-	add("the same connections, at the highest rate with a p99 below 100 ms", "rate", 0)
+	add("1,200 connections with one caller each, at the highest rate with a p99 below 100 ms", "rate", 0)
 	add("1,200 idle sessions with locks in all shards", "sessions", fleetClients)
+	return markdown(lines)
+}
+
+// idleTable has the use of an idle node for each number of shards.
+func idleTable(all results) string {
+	lines := [][]string{{"lock shards", serverCPU.label, memory.label}}
+	idle := all["idle"]
+	for _, shards := range shardCounts {
+		k := key{System: mortise.name, X: shards}
+		lines = append(lines, []string{integer(shards), idle.cell(k, serverCPU), idle.cell(k, memory)})
+	}
 	return markdown(lines)
 }
 
@@ -44,31 +50,6 @@ func fastTable(all results) string {
 		if k.Build == "" {
 			rate := many.series(k, throughput).String()
 			lines = append(lines, []string{k.label(), rate, one.cell(k, p50), one.cell(k, p99)})
-		}
-	}
-	return markdown(lines)
-}
-
-// balancingTable compares the first tenth of each timeline, which precedes any change, with its last quarter.
-func balancingTable(all results) string {
-	lines := [][]string{{"run", "system", throughput.label, serverCores.label, cpuPerPair.label}}
-	for _, name := range []string{"skew", "grow"} {
-		for _, of := range []*system{mortise, unbalanced} {
-			other := func(s sample) bool { return s.label() != of.name }
-			samples := slices.DeleteFunc(slices.Clone(all[name].Samples), other)
-			n := len(samples)
-			if n == 0 {
-				continue
-			}
-			line := []string{"`" + name + "`", of.name}
-			for _, m := range []metric{throughput, serverCores, cpuPerPair} {
-				var values series
-				for _, s := range samples {
-					values = append(values, m.of(s))
-				}
-				line = append(line, number(values[:max(n/10, 1)].median())+" → "+number(values[n*3/4:].median()))
-			}
-			lines = append(lines, line)
 		}
 	}
 	return markdown(lines)

@@ -63,7 +63,7 @@ type row struct {
 	timeline    bool     // each trial is repeated for the length of -timeline, and x is the time under load
 	alone       bool     // each setup has a new cluster, and no other cluster runs
 	optional    bool     // measured only if it is selected by name
-	unpublished bool     // only serves to compare builds, so ROWS=all omits it
+	unpublished bool     // no document has its results, so ROWS=all omits it
 	columns     []metric // of the table
 	published   []metric // the columns that the page of results shows, besides its summary
 	panels      []metric // each is drawn as a chart
@@ -89,13 +89,13 @@ var rows = []row{
 		name: "connections", title: "1,200 connections, each with one call in flight", rounds: 3, alone: true,
 		// A caller that starves for seconds shows only in a long sample.
 		trials:  connectionTrials(loadgen.Load{Workers: fleetClients, Names: 1000, Duration: 10 * time.Second}),
-		columns: connectionColumns, published: connectionColumns,
+		columns: connectionColumns, published: []metric{throughput, p50, p99, slowest, cpuPerCall, clientCPUPerCall},
 	},
 	{
 		name: "rate", title: "1,200 connections, highest rate with p99 below 100 ms", rounds: 1, alone: true,
 		// With fresh names, an open loop uses the connections in turn.
 		trials:  connectionTrials(loadgen.Load{Rate: 1000, Duration: 5 * time.Second}),
-		columns: rateColumns, published: rateColumns,
+		columns: rateColumns,
 	},
 	fastRow("fast-64", "fast tier, 64 workers", 2, 64),
 	fastRow("fast-1", "fast tier, one worker", 1, 1),
@@ -119,13 +119,10 @@ var rows = []row{
 			t.locks *= 50
 		}
 	}),
-	idleCost("locks", "idle servers against held locks", "held locks", lockCounts, lockCounts[:2], func(t *trial) {
-		t.clients, t.locks = 100, t.x
-	}),
+	heldLocksRow(),
 	{
 		name: "target", title: "the target workload", variable: "% of the target", rounds: 1, alone: true,
-		optional: true, trials: targetTrials(),
-		columns: targetColumns, published: targetColumns,
+		optional: true, trials: targetTrials(), columns: targetColumns,
 	},
 	{
 		name: "nodes", title: "throughput against CPU-limited nodes", variable: "nodes", rounds: 3, alone: true,
@@ -189,11 +186,18 @@ func publishedRows() []row {
 func idleCost(name, title, variable string, mortiseXs, etcdXs []int, configure func(*trial)) row {
 	trials := append(sweep([]*system{mortise}, mortiseXs, configure), sweep([]*system{etcd}, etcdXs, configure)...)
 	slices.SortStableFunc(trials, func(a, b trial) int { return a.x - b.x })
-	metrics := []metric{serverCPU, memory}
 	return row{
 		name: name, title: title, variable: variable, trials: trials, rounds: 1, alone: true,
-		columns: metrics, panels: metrics,
+		columns: []metric{serverCPU, memory},
 	}
+}
+
+func heldLocksRow() row {
+	r := idleCost("locks", "idle servers against held locks", "held locks", lockCounts, lockCounts[:2], func(t *trial) {
+		t.clients, t.locks = 100, t.x
+	})
+	r.unpublished = true
+	return r
 }
 
 // onNodes sets a load that saturates n CPU-limited nodes.
@@ -212,7 +216,7 @@ func nodeTrials(s *system, counts ...int) []trial {
 
 func timeline(name, title string, systems []*system, nodes int, configure func(*trial)) row {
 	return row{
-		name: name, title: title, variable: "seconds under load", optional: true,
+		name: name, title: title, variable: "seconds under load", optional: true, unpublished: true,
 		rounds: 1, timeline: true, alone: true,
 		columns: []metric{throughput, p99, serverCPU, held, lost}, panels: []metric{throughput, p99},
 		trials: sweep(systems, []int{0}, func(t *trial) {
