@@ -47,13 +47,13 @@ func TestLockAnyServesInArrivalOrder(t *testing.T) {
 					mu.Lock()
 					order = append(order, job)
 					mu.Unlock()
-					time.Sleep(time.Minute)
+					time.Sleep(10 * time.Second)
 					g.Release(t.Context())
 				})
 			}
 			wg.Wait()
 			rounds := (80 + 19 - reserved) / (20 - reserved)
-			if took := time.Since(start); !slices.IsSorted(order) || took > time.Duration(rounds)*time.Minute+time.Second {
+			if took := time.Since(start); !slices.IsSorted(order) || took > time.Duration(10*rounds+1)*time.Second {
 				t.Errorf("with %d reserved names, the jobs took %v, and began in the order %v", reserved, took, order)
 			}
 		})

@@ -82,7 +82,7 @@ func TestShareMovesOnlyOneShare(t *testing.T) {
 				t.Errorf("the join of worker %d moved %d partitions", k, moved)
 			}
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(time.Minute)
 		if moved := o.settle(64, 9); moved != 0 {
 			t.Errorf("%d partitions moved without a change", moved)
 		}
