@@ -179,7 +179,7 @@ func hookSeesClose(t *trial) {
 	all := c.start(request{Op: opLockAll, Names: []string{t.name + "/a", t.name + "/b"}}).succeeds()
 	c.do(opClose)
 	for i, name := range all.Names {
-		t.observes(name, t.startEvent(true), t.grantEvent(all.result.Tokens[i])+anyTime, "ended closed"+anyTime)
+		t.observes(name, t.startEvent(false), t.grantEvent(all.result.Tokens[i])+anyTime, "ended closed"+anyTime)
 	}
 	end := "ended closed"
 	if scope.leave().returns(errLost, succeeded).result.Outcome == succeeded { // Go keeps the grant of a scope valid
