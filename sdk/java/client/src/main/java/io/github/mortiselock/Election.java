@@ -276,6 +276,10 @@ public final class Election implements AutoCloseable {
      * @throws MortiseException if the election ended because the service rejected the acquire
      */
     public void await() throws InterruptedException {
+        await(stopped);
+    }
+
+    static void await(CompletableFuture<Void> stopped) throws InterruptedException {
         try {
             stopped.get();
         } catch (ExecutionException e) {
@@ -290,10 +294,14 @@ public final class Election implements AutoCloseable {
     @Override
     public void close() {
         leave();
+        if (Thread.currentThread() != thread) {
+            awaitDuringGrace(stopped);
+        }
+    }
+
+    static void awaitDuringGrace(CompletableFuture<Void> stopped) {
         try {
-            if (Thread.currentThread() != thread) {
-                stopped.get(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS);
-            }
+            stopped.get(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS);
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         } catch (ExecutionException | TimeoutException e) {

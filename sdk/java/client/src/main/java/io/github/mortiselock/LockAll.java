@@ -23,7 +23,7 @@ final class LockAll {
     private final TimeLimit limit;
     private final List<Grant> kept = new ArrayList<>(); // for a prefix of the names
     private final CompletableFuture<Void> firstLoss = new CompletableFuture<>(); // fails with the loss of a kept grant
-    private LockHeldException busy; // from the try of the next name
+    private MortiseException tryError; // of the next name, or null
 
     LockAll(MortiseClient client, Collection<String> names, LockOptions options) {
         Arguments.require(options.mode() == Mode.EXCLUSIVE, "the locks must be exclusive", options.mode());
@@ -76,11 +76,11 @@ final class LockAll {
             }
             return true;
         } catch (MortiseException e) {
-            if (!waits || e instanceof LockLostException) {
+            if (!waits) {
                 throw e;
             }
-            busy = e instanceof LockHeldException held ? held : null;
-            return false; // the wait for that name reports a permanent error
+            tryError = e;
+            return false; // the wait for that name reports a permanent error or a loss
         } finally {
             // In reverse, so that a try that waits in the client does not get the slot of a withdrawn try.
             tries.subList(kept.size() - before, tries.size()).reversed().forEach(attempt -> attempt.withdraw.run());
@@ -91,10 +91,10 @@ final class LockAll {
         PendingGrant wait = client.acquire(names.get(kept.size()), limit.waiting(options), 0, false);
         try {
             keep(wait, TimeLimit.after(Core.FOREVER)); // the acquire has the limit, and a more precise error
-            busy = null;
+            tryError = null;
         } catch (MortiseException e) {
             wait.withdraw.run();
-            throw limit.explain(e, busy);
+            throw limit.explain(e, tryError);
         } catch (InterruptedException e) {
             wait.withdraw.run();
             throw e;

@@ -49,14 +49,18 @@ final class LockAny {
             surplus.removeAll(List.of(permit, won));
             return grant;
         } catch (MortiseException e) {
-            if (limit.explain(e, busy) instanceof LockHeldException held) {
-                String message = "none of the " + pool.names().size() + " names is free: " + held.getMessage();
-                throw new LockHeldException(message, held.holder(), held.value(), held.reservation().orElse(null));
-            }
-            throw e;
+            throw explain(limit.explain(e, busy));
         } finally {
             surplus.reversed().forEach(acquire -> acquire.withdraw.run()); // the names, the turn, then the permit
         }
+    }
+
+    private MortiseException explain(MortiseException error) {
+        if (error instanceof LockHeldException held) {
+            String message = "none of the " + pool.names().size() + " names is free: " + held.getMessage();
+            return new LockHeldException(message, held.holder(), held.value(), held.reservation().orElse(null));
+        }
+        return error;
     }
 
     /** Starts an acquire, which is a try unless the options have a timeout. */
@@ -96,10 +100,12 @@ final class LockAny {
                 watched = List.of(pool.roster(), pool.turn(), name); // the response to a try lacks the age of the hold
                 try {
                     return Optional.of(tryName(name, guess));
-                } catch (MortiseException e) {
-                    if (e instanceof QuotaException quota && quota.limitName().endsWith("holds")) {
+                } catch (QuotaException e) {
+                    if (e.limitName().endsWith("holds")) {
                         throw e; // the waits for permits can keep that quota full for ever
                     }
+                } catch (MortiseException e) {
+                    // The wait for all names reports a permanent error.
                 }
             }
         }
@@ -156,9 +162,11 @@ final class LockAny {
         try {
             until.await(attempt);
             return attempt;
+        } catch (LockHeldException e) {
+            busy = e;
+            throw e;
         } catch (MortiseException e) {
             attempt.withdraw.run(); // a late grant would block this caller's own wait
-            busy = e instanceof LockHeldException held ? held : busy;
             throw e;
         }
     }

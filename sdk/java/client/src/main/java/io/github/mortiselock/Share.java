@@ -4,9 +4,6 @@ import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
 
 /**
  * A worker's part in a group that shares partitions, which {@link MortiseClient#share} starts. It is thread-safe.
@@ -117,11 +114,7 @@ public final class Share implements AutoCloseable {
      * @throws MortiseException if the share ended because the service rejected another call
      */
     public void await() throws InterruptedException {
-        try {
-            stopped.get();
-        } catch (ExecutionException e) {
-            throw (MortiseException) e.getCause();
-        }
+        Election.await(stopped);
     }
 
     /**
@@ -131,14 +124,8 @@ public final class Share implements AutoCloseable {
     @Override
     public void close() {
         leave();
-        try {
-            if (!CURRENT.isBound() || CURRENT.get() != this) {
-                stopped.get(Election.STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS);
-            }
-        } catch (InterruptedException e) {
-            Thread.currentThread().interrupt();
-        } catch (ExecutionException | TimeoutException e) {
-            // Both are logged where they occur.
+        if (!CURRENT.isBound() || CURRENT.get() != this) {
+            Election.awaitDuringGrace(stopped);
         }
     }
 

@@ -37,16 +37,20 @@ record TimeLimit(long until) {
     /** Returns the result of a request that has no such limit of its own. The caller withdraws it after a failure. */
     <T> T await(CompletableFuture<T> request) throws InterruptedException {
         try {
-            return request.get(left(), TimeUnit.NANOSECONDS);
-        } catch (ExecutionException e) {
-            throw (MortiseException) e.getCause().fillInStackTrace();
-        } catch (TimeoutException e) {
-            throw new UnavailableException("the service did not respond before the timeout");
+            request.get(left(), TimeUnit.NANOSECONDS);
+        } catch (ExecutionException | TimeoutException e) {
+            // The request's state tells which.
         }
+        return switch (request.state()) {
+            case SUCCESS -> request.resultNow();
+            case FAILED -> throw (MortiseException) request.exceptionNow().fillInStackTrace();
+            case RUNNING, CANCELLED -> throw new UnavailableException("the service did not respond before the timeout");
+        };
     }
 
-    /** Prefers an earlier report of a busy name, which may be null, to a timeout of the request that followed it. */
-    MortiseException explain(MortiseException error, LockHeldException busy) {
-        return busy != null && error instanceof UnavailableException && passed() ? busy : error;
+    /** Prefers an earlier error, which may be null, to a timeout if that error has reported a busy name. */
+    MortiseException explain(MortiseException error, MortiseException earlier) {
+        boolean timedOut = error instanceof UnavailableException && passed();
+        return timedOut && earlier instanceof LockHeldException ? earlier : error;
     }
 }

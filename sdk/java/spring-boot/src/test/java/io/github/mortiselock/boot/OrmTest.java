@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import io.github.mortiselock.Fence;
 import io.github.mortiselock.Grant;
+import io.github.mortiselock.Grants;
 import io.github.mortiselock.HibernateFence;
 import io.github.mortiselock.StaleSnapshotException;
 import io.github.mortiselock.StaleTokenException;
@@ -221,6 +222,20 @@ class OrmTest {
             own.getTransaction().begin();
             assertThrows(StaleTokenException.class, () -> HibernateFence.check(fence, own, grant));
             own.getTransaction().rollback();
+        }
+        assertBalance(200);
+    }
+
+    @Test
+    void checkOfALockAllRefreshesEntities() throws InterruptedException {
+        try (Grants grants = servers.client().lockAll(List.of(servers.prefix + "a", servers.prefix + "b"));
+                EntityManager own = factory.createEntityManager()) {
+            Wallet wallet = own.find(Wallet.class, 1);
+            previousHolderDeposits();
+            own.getTransaction().begin();
+            HibernateFence.check(fence, own, grants);
+            wallet.balance += 100;
+            own.getTransaction().commit();
         }
         assertBalance(200);
     }
