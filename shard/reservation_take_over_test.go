@@ -305,7 +305,8 @@ func TestTakeOverKeepsMigratedLease(t *testing.T) {
 		if res := r.want(r.acquire(reg, handle), StatusOK); res.Reason != ReasonBusy {
 			t.Errorf("within the lease: got %+v, want busy", res)
 		}
-		if r.time += 5e9; duration > 5e9 {
+		r.time += 5e9
+		if duration > 5e9 {
 			r.hold(reg, handle)
 		}
 	}
@@ -368,7 +369,8 @@ func TestValueNeedsClusterVersion2(t *testing.T) {
 		t.Errorf("got cluster versions %d and %d, want 2", c.ClusterVersion(), takeOver.ClusterVersion())
 	}
 	retry := c
-	if c.Restrict(1); c.ClusterVersion() != 1 {
+	c.Restrict(1)
+	if c.ClusterVersion() != 1 {
 		t.Errorf("got cluster version %d after Restrict, want 1", c.ClusterVersion())
 	}
 	token := r.want(c, StatusOK).Token
@@ -398,13 +400,15 @@ func TestMalformedValueFlags(t *testing.T) {
 		for _, flag := range []byte{0, valued} {
 			w.out[flagsAt] |= flag
 			c := coder{in: string(w.out) + "\x00", reading: true}
-			if c.lock(new(lockRecord)); (c.err != nil) != (flag != 0) {
+			c.lock(new(lockRecord))
+			if (c.err != nil) != (flag != 0) {
 				t.Errorf("%s, flag %d: got %v", name, flag, c.err)
 			}
 		}
 	}
 	o := newAcquireOptions(testOptions{minHold: 1e9}.encode())
-	if o.reservedValue = "v"; o.valid(recHold, Exclusive, 0) {
+	o.reservedValue = "v"
+	if o.valid(recHold, Exclusive, 0) {
 		t.Error("a hold without a reservation key can have a reserved value")
 	}
 }

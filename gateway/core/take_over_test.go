@@ -56,7 +56,8 @@ func TestTakeOverIsRetried(t *testing.T) {
 			if req.GetTakeOver() == nil {
 				return nil
 			}
-			if attempts++; attempts == 1 {
+			attempts++
+			if attempts == 1 {
 				return reject(codes.Unavailable, reason.OutcomeUnknown)
 			}
 			return second
