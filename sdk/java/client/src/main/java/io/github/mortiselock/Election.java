@@ -41,6 +41,7 @@ public final class Election implements AutoCloseable {
     static final long RETRY_MILLIS = 1000;
 
     final CompletableFuture<Void> stopped = new CompletableFuture<>();
+    volatile boolean overQuota; // a quota has rejected the latest acquire
     private final MortiseClient client;
     private final String name;
     private final LockOptions options;
@@ -117,7 +118,8 @@ public final class Election implements AutoCloseable {
                 return true;
             }
             Faults.log(Level.WARNING, "campaigning again for " + name + ": " + e.getMessage(), null);
-            return false;
+            overQuota = e instanceof QuotaException;
+            return oneTerm && overQuota; // the member pauses instead
         }
         unreleased.setOwner(thread, true);
         boolean told = serve(unreleased);

@@ -55,7 +55,7 @@ final class LockAll {
         while (kept.size() < names.size()) {
             int before = kept.size();
             List<String> batch = names.subList(before, Math.min(before + size, names.size()));
-            if (waits && batch.size() == 1 || !tryAll(batch)) {
+            if (waits && names.size() == 1 || !tryAll(batch)) {
                 size = Math.min(8 * (kept.size() - before + 1), MAX_TRIES); // bounds the wasted tries
                 awaitNext();
             } else {
@@ -76,7 +76,7 @@ final class LockAll {
             }
             return true;
         } catch (MortiseException e) {
-            if (!waits) {
+            if (!waits || QuotaException.exceedsHolds(e)) {
                 throw e;
             }
             tryError = e;

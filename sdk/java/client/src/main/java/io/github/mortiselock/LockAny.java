@@ -100,12 +100,10 @@ final class LockAny {
                 watched = List.of(pool.roster(), pool.turn(), name); // the response to a try lacks the age of the hold
                 try {
                     return Optional.of(tryName(name, guess));
-                } catch (QuotaException e) {
-                    if (e.limitName().endsWith("holds")) {
-                        throw e; // the waits for permits can keep that quota full for ever
-                    }
                 } catch (MortiseException e) {
-                    // The wait for all names reports a permanent error.
+                    if (QuotaException.exceedsHolds(e)) {
+                        throw e;
+                    }
                 }
             }
         }
@@ -191,6 +189,7 @@ final class LockAny {
         // Without the entry, another caller only needs a further guess.
         LockOptions listing = LockOptions.shared().withValue(String.valueOf(pool.names().indexOf(grant.name())));
         PendingGrant entry = client.acquire(pool.roster(), listing, 0, false);
+        grant.releaseWith(permit.join());
         grant.whenEnded(() -> List.of(entry, permit).forEach(acquire -> acquire.withdraw.run()));
     }
 }

@@ -189,8 +189,9 @@ final class Member {
             kept.remove(partition);
             if (error instanceof MortiseException rejection) {
                 throw rejection;
-            } else if (worked.get()) {
+            } else if (worked.get() || task.overQuota) {
                 resetSearch();
+                pauseMillis = task.overQuota ? MAX_PAUSE_MILLIS : pauseMillis;
             }
         }));
     }

@@ -191,6 +191,7 @@ public final class MortiseClient implements AutoCloseable {
      *
      * @param names 1 to 100,000 distinct names. A repeated name is locked once.
      * @param options the options of each acquire, which must be exclusive. The timeout limits the whole call.
+     * @throws QuotaException if a quota of holds is full, unless there is only one name
      * @throws LockLostException if one of the first locks was lost or suspended during the call
      */
     public Grants lockAll(Collection<String> names, LockOptions options) throws InterruptedException {

@@ -23,4 +23,9 @@ public final class QuotaException extends MortiseException {
     public String limitName() {
         return limitName;
     }
+
+    /** A call that has other holds must not wait for room, because such calls could keep the quota full for ever. */
+    static boolean exceedsHolds(MortiseException error) {
+        return error instanceof QuotaException quota && quota.limitName.endsWith("holds");
+    }
 }
