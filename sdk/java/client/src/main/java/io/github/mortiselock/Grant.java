@@ -45,7 +45,6 @@ public final class Grant implements AutoCloseable {
     private final AtomicBoolean releaseCalled;
     private long minHoldSeq; // guarded by the engine
     private volatile Runnable onEnd = () -> {};
-    private volatile Grant permit; // of lockAny, or null
 
     Grant(Engine engine, Owners owners, Hold hold, LockOptions options) {
         this.engine = engine;
@@ -198,11 +197,6 @@ public final class Grant implements AutoCloseable {
     void whenEnded(Runnable task) {
         onEnd = task;
         listen(endListener(task));
-    }
-
-    /** Makes a release also free a pool's permit and wait briefly for that, so that the caller's next try finds it. */
-    void releaseWith(Grant poolPermit) {
-        permit = poolPermit;
     }
 
     /** It is static, because a reference to the grant would hide an abandoned grant from the garbage collector. */
@@ -422,18 +416,7 @@ public final class Grant implements AutoCloseable {
     public CompletableFuture<Boolean> releaseAsync() {
         releaseCalled.set(true); // the next steps fail if the heap is full
         CompletableFuture<Boolean> result = new CompletableFuture<>();
-        engine.run(core -> {
-            if (permit == null) {
-                hold.release(result::complete, result::completeExceptionally);
-                return;
-            }
-            CompletableFuture<Boolean> returned = new CompletableFuture<>();
-            hold.release(confirmed -> {
-                returned.completeOnTimeout(false, 1, TimeUnit.SECONDS); // the permit's shard may be down
-                returned.thenRun(() -> result.complete(confirmed));
-            }, result::completeExceptionally);
-            permit.hold.release(returned::complete, lost -> returned.complete(false));
-        });
+        engine.run(core -> hold.release(result::complete, result::completeExceptionally));
         Reference.reachabilityFence(this); // or the release of unreachable grants could come first
         onEnd.run();
         return result;

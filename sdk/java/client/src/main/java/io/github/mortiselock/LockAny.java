@@ -57,8 +57,11 @@ final class LockAny {
 
     private MortiseException explain(MortiseException error) {
         if (error instanceof LockHeldException held) {
-            String message = "none of the " + pool.names().size() + " names is free: " + held.getMessage();
-            return new LockHeldException(message, held.holder(), held.value(), held.reservation().orElse(null));
+            String message = "none of the " + pool.names().size() + " names is free: ";
+            return held.getMessage().contains(pool.semaphore()) // the caller has not asked for the pool's own locks
+                    ? new LockHeldException(message + "earlier callers hold or await them", "", "", null)
+                    : new LockHeldException(
+                            message + held.getMessage(), held.holder(), held.value(), held.reservation().orElse(null));
         }
         return error;
     }
@@ -189,7 +192,6 @@ final class LockAny {
         // Without the entry, another caller only needs a further guess.
         LockOptions listing = LockOptions.shared().withValue(String.valueOf(pool.names().indexOf(grant.name())));
         PendingGrant entry = client.acquire(pool.roster(), listing, 0, false);
-        grant.releaseWith(permit.join());
         grant.whenEnded(() -> List.of(entry, permit).forEach(acquire -> acquire.withdraw.run()));
     }
 }
