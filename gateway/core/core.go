@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -184,9 +183,10 @@ func (c *Core) startCall(cl *call) *lockv1.Failure {
 }
 
 // rejectIfDelayed returns the rejection of a call that has waited too long for the event loop, or nil. Callers that
-// time out and retry would otherwise keep the inbox full of calls for which nobody waits. Upkeep is useful even then.
+// time out and retry would otherwise keep the inbox full of calls for which nobody waits
+// (TestBacklogOfAGatewayDrains). Upkeep is useful even then.
 func (cl *call) rejectIfDelayed() *lockv1.Failure {
-	if cl.waited > admit.MaxWait && cl.IsNewAcquire() || cl.waited > callTimeout && !cl.IsUpkeep() {
+	if cl.waited > callTimeout && !cl.IsUpkeep() {
 		return cl.Overloaded()
 	}
 	return nil

@@ -163,7 +163,7 @@ func TestWindowFollowsOwnWaits(t *testing.T) {
 	greedy.acquire("x", 0)
 	w.now += 2 * admit.MaxWait
 	respondDone(w, n, owed[0])
-	late.startAfter(2*admit.MaxWait, late.nextAcquire("y", 0))
+	late.startAfter(2*admit.MaxWait, &lockv1.AcquireRequest{}) // an invalid call gets its reply at once
 	modest.startAfter(2*admit.MaxWait, modest.byTag())
 	modest.start(&lockv1.AcquireRequest{})
 	if greedy.window != 1 || late.window != 1 || modest.window <= 1 {
@@ -180,26 +180,16 @@ func (c *streamClient) startAfter(waited time.Duration, request proto.Message) u
 	return call.ID
 }
 
-// sendLate sends a call that has waited longer than a new acquire may, and returns its rejection or nil.
-func (c *streamClient) sendLate(request proto.Message) *lockv1.Failure {
-	id := c.startAfter(admit.MaxWait+time.Millisecond, request)
-	return c.finals[id].GetFailure()
-}
-
-func TestLateFrameShedsOnlyNewAcquires(t *testing.T) {
+func TestLateFrameIsServedIfTheNodeHasRoom(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c := w.open(1)
 	held := c.hold(t, "held")
 	for _, r := range []proto.Message{
-		c.nextAcquire("new", 0), &lockv1.AcquireRequest{Name: "fast", Tier: lockv1.Tier_TIER_FAST},
+		c.nextAcquire("new", 0), c.repeatOf(held), c.byTag(), &lockv1.DescribeRequest{Name: "held"},
+		&lockv1.CancelRequest{Name: "held", Seq: held},
 	} {
-		if f := c.sendLate(r); reason.Of(f) != reason.Overloaded {
-			t.Errorf("%v: got %v, want it shed", r, f)
-		}
-	}
-	for _, r := range []proto.Message{c.repeatOf(held), c.byTag(), &lockv1.CancelRequest{Name: "held", Seq: held}} {
-		if f := c.sendLate(r); f != nil {
+		if f := c.await(t, c.startAfter(callTimeout, r)).GetFailure(); f != nil {
 			t.Errorf("%v: got %v", r, f)
 		}
 	}

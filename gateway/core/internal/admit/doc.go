@@ -11,6 +11,6 @@ import "time"
 // Time is the monotonic time since the gateway started.
 type Time = time.Duration
 
-// MaxWait is the wait after which a new acquire is rejected instead of started. With a node's latency, it stays below
-// the 2 s after which a client gives the acquire's slot to another call.
+// MaxWait is the wait after which a new acquire in a Queue is rejected instead of sent. With a node's latency, it stays
+// below the 2 s after which a client gives the acquire's slot to another call.
 const MaxWait = 1600 * time.Millisecond
