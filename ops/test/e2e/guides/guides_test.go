@@ -33,10 +33,11 @@ var guides = map[string][]string{
 	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two.
 	// TestGuideFirstClusterAndIncident runs the runbook's first block, and the incident tests its other blocks.
 	// TestTutorial and TestRegionFailoverGuide run the next two, and TestReservationGuide in ops/test/conformance the
-	// last.
+	// guide to reservations.
 	"": {
 		"README.md", "docs/use/http-api.md", "docs/use/cli.md", "docs/use/fencing.md", "docs/operate/kubernetes.md",
 		"docs/operate/runbook.md", "docs/tutorial.md", "docs/use/region-failover.md", "docs/use/reservations.md",
+		setsGuide, // see sets_test.go
 	},
 }
 

@@ -23,8 +23,6 @@ import (
 const setsGuide = "docs/use/sets.md"
 
 // The tests of this file run the guide's scripts.
-func init() { guides[""] = append(guides[""], setsGuide) }
-
 // setsBlocks returns the blocks of a section of the guide, and requires that they are of the given kinds.
 func setsBlocks(t *testing.T, section string, kinds ...string) (texts []string) {
 	t.Helper()
