@@ -36,5 +36,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - uses: ./.github/actions/runtimes
+      - run: .github/scripts/install-micromamba.sh
+      - run: .github/scripts/install-runtimes.sh
       - run: .ci/run

@@ -28,8 +28,8 @@ jobs:
         with:
           fetch-depth: 0 # the suites upgrade and programs build the last release
       - run: git config --global --add safe.directory "$PWD"
-      - uses: ./.github/actions/runtimes
       - run: .github/scripts/install-micromamba.sh
+      - run: .github/scripts/install-runtimes.sh
       - run: make ${{ matrix.target }} DURATION=5h # only the search has a duration
       - uses: actions/upload-artifact@v4
         if: failure()

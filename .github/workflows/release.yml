@@ -61,8 +61,8 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the suites upgrade and programs build the last release
       - run: git config --global --add safe.directory "$PWD"
-      - uses: ./.github/actions/runtimes
       - run: .github/scripts/install-micromamba.sh
+      - run: .github/scripts/install-runtimes.sh
       - run: make qualify
 
   build:
@@ -79,10 +79,10 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - uses: ./.github/actions/runtimes
+      - run: .github/scripts/install-micromamba.sh
+      - run: .github/scripts/install-runtimes.sh
       - run: make check-deps
       - run: apt-get update -q && apt-get install -q -y --no-install-recommends buildah netavark docker-registry nginx
-      - run: .github/scripts/install-micromamba.sh
       - run: make release
       - name: Check that each platform's jar has its server # Maven builds an empty jar for a platform that PLATFORMS omits
         run: |
@@ -176,7 +176,6 @@ jobs:
       - run: ops/deploy/release/digest.sh "$DIGEST"
         env:
           DIGEST: ${{ needs.build.outputs.digest }}
-      - run: .github/scripts/install-micromamba.sh
       - name: Log in # Helm and cosign read the file that crane writes
         run: ops/deploy/tools.sh publish crane auth login "${NAMESPACE%%/*}" -u "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
         env:
@@ -207,7 +206,6 @@ jobs:
       - run: ops/deploy/release/digest.sh "$DIGEST"
         env:
           DIGEST: ${{ needs.build.outputs.digest }}
-      - run: .github/scripts/install-micromamba.sh
       # uv uploads the attestation that is beside a file. The date fixes the versions of the signer's dependencies.
       - name: Sign
         run: ops/deploy/tools.sh publish uvx --exclude-newer 2026-12-01 pypi-attestations@0.0.30 sign dist/python/*
@@ -259,7 +257,6 @@ jobs:
       - run: ops/deploy/release/digest.sh "$DIGEST"
         env:
           DIGEST: ${{ needs.build.outputs.digest }}
-      - run: .github/scripts/install-micromamba.sh
       - name: Sign
         run: ops/deploy/tools.sh publish cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
       - name: Publish

@@ -23,7 +23,8 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - uses: ./.github/actions/runtimes
+      - run: .github/scripts/install-micromamba.sh
+      - run: .github/scripts/install-runtimes.sh
       - run: make site
       - uses: actions/upload-pages-artifact@v4
         with:

@@ -292,6 +292,7 @@ func TestJavaGuide(t *testing.T) {
 	module := moduleJar(t, "client")
 	leader := java([]string{dir}, "--module-path", module, "--add-modules", "io.github.mortiselock", "Leader")
 	start(t, "Leader", env, leader).WaitLog(t, "leading with token", stepTimeout)
+	start(t, "Consumer", env, java(client, "Consumer")).WaitLog(t, "consuming partition", stepTimeout)
 	report := start(t, "Report", env, java(boot, "report.Report", "--report.cron=* * * * * *"))
 	report.WaitLog(t, "reporting with token", stepTimeout)
 

@@ -130,7 +130,8 @@ func TestSetsInOppositeOrdersDoNotDeadlock(t *testing.T) {
 			if nextErr != nil || oldErr != nil && !errors.Is(oldErr, fence.ErrStale) {
 				t.Fatalf("round %d: the old holder got %v, and the new holder %v", round, oldErr, nextErr)
 			}
-			if writes++; oldErr == nil {
+			writes++
+			if oldErr == nil {
 				writes++
 			}
 			requireCommitted(t, db, writes, next.All()...)

@@ -36,6 +36,7 @@ var pure = []string{
 	"node/lifecycle",
 	"node/peerrpc",
 	"gateway/core",
+	"gateway/core/internal/admit",
 	"gateway/core/internal/route",
 	"gateway/core/internal/timer",
 	"sdk/core",

@@ -162,7 +162,8 @@ func partitionsOf(p *cluster.Process) []string {
 	working := map[string]bool{}
 	for _, m := range regexp.MustCompile(`(starting|stopping) partition (\d+)`).FindAllStringSubmatch(
 		cluster.Tail(p.Log, 1<<20), -1) {
-		if working[m[2]] = true; m[1] == "stopping" {
+		working[m[2]] = true
+		if m[1] == "stopping" {
 			delete(working, m[2])
 		}
 	}
