@@ -176,6 +176,7 @@ jobs:
       - run: ops/deploy/release/digest.sh "$DIGEST"
         env:
           DIGEST: ${{ needs.build.outputs.digest }}
+      - run: .github/scripts/install-micromamba.sh
       - name: Log in # Helm and cosign read the file that crane writes
         run: ops/deploy/tools.sh publish crane auth login "${NAMESPACE%%/*}" -u "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
         env:
@@ -206,6 +207,7 @@ jobs:
       - run: ops/deploy/release/digest.sh "$DIGEST"
         env:
           DIGEST: ${{ needs.build.outputs.digest }}
+      - run: .github/scripts/install-micromamba.sh
       # uv uploads the attestation that is beside a file. The date fixes the versions of the signer's dependencies.
       - name: Sign
         run: ops/deploy/tools.sh publish uvx --exclude-newer 2026-12-01 pypi-attestations@0.0.30 sign dist/python/*
@@ -257,6 +259,7 @@ jobs:
       - run: ops/deploy/release/digest.sh "$DIGEST"
         env:
           DIGEST: ${{ needs.build.outputs.digest }}
+      - run: .github/scripts/install-micromamba.sh
       - name: Sign
         run: ops/deploy/tools.sh publish cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
       - name: Publish
