@@ -16,9 +16,9 @@ const (
 	headerFieldBytes = 64
 	// encodingWeight is the memory of a response while it is encoded, as a multiple of its length as a protocol buffer.
 	encodingWeight = 4
-	// If a handler leaves lingerBodyBytes of a body unread, net/http keeps the request for half a second before it
-	// closes the connection, even if the connection is evicted meanwhile. The delay lets the client read the response
-	// before a reset. Requests whose headers take more than lingerHeaderBytes get no such delay.
+	// If a handler leaves lingerBodyBytes of a body unread, or a shorter rest never arrives, net/http keeps the request
+	// for half a second before it closes the connection, even if the connection is evicted meanwhile. The delay lets
+	// the client read the response before a reset. Requests whose headers exceed lingerHeaderBytes get no such delay.
 	lingerBodyBytes, lingerHeaderBytes = 256 << 10, 8 << 10
 )
 
@@ -49,7 +49,7 @@ func ConfigureHTTP(s *http.Server) {
 		c.reset(size, bodyWeight)
 		c.awaitTurn(requestWork)
 		c.abortIfClosed()
-		if size > lingerHeaderBytes && (r.ContentLength < 0 || r.ContentLength >= lingerBodyBytes) {
+		if size > lingerHeaderBytes && r.ContentLength != 0 {
 			serveWithoutLinger(next, responseWriter{w, c}, r)
 		} else {
 			next.ServeHTTP(responseWriter{w, c}, r)
@@ -61,11 +61,14 @@ func ConfigureHTTP(s *http.Server) {
 	})
 }
 
-// serveWithoutLinger closes the connection right after the response if the handler has not read the whole body.
+// serveWithoutLinger closes the connection right after the response if the body is not read to its end.
 func serveWithoutLinger(h http.Handler, w http.ResponseWriter, r *http.Request) {
 	body, copied := &trackedBody{ReadCloser: r.Body}, *r // net/http inspects the type of the original's body
 	copied.Body = body
 	h.ServeHTTP(w, &copied)
+	if !body.ended && r.ContentLength > 0 && r.ContentLength < lingerBodyBytes && r.Header.Get("Expect") == "" {
+		_, _ = io.Copy(io.Discard, body) // as net/http would; an error leaves the body unended
+	}
 	if !body.ended {
 		_ = http.NewResponseController(w).Flush() // fails only if the client has gone
 		panic(http.ErrAbortHandler)
