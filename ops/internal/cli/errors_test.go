@@ -29,7 +29,7 @@ func TestTLSHints(t *testing.T) {
 		"tls: x509: certificate is valid for a, not b":            "--server-name",
 		"server preface: remote error: tls: expired certificate":  "create-client",
 		"server preface: remote error: tls: certificate required": "--cert-file",
-		"connection refused":                                      "mortise dev",
+		"connection refused": "mortise dev",
 	} {
 		e := fromRPC(status.Error(codes.Unavailable, message), "cluster status", []string{DefaultEndpoint})
 		if !strings.Contains(e.Next, want) {

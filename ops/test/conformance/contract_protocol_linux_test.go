@@ -31,8 +31,8 @@ const (
 	opClose     op = "close"
 	opExit      op = "exit" // cancels the Cancellable call, and ends the program as soon as that has returned
 
-	// opShare shares the Partitions of the group Name, until opCancel. Its function reports a Work when it begins, waits
-	// until it is told to stop, pauses for Duration, and reports a Work again before it returns.
+	// opShare shares the Partitions of the group Name, until opCancel. Its function reports a Work when it begins,
+	// waits until it is told to stop, pauses for Duration, and reports a Work again before it returns.
 	opShare op = "share"
 
 	// Calls on a grant. The first two also apply to the result of opLockAll.

@@ -35,7 +35,8 @@ func (t *trial) inUse() (names []string) {
 }
 
 func (t *trial) awaitInUse(want ...string) {
-	t.require(becomesTrue(func() bool { return slices.Equal(t.inUse(), want) }), "%q are in use, want %q", t.inUse(), want)
+	reached := becomesTrue(func() bool { return slices.Equal(t.inUse(), want) })
+	t.require(reached, "%q are in use, want %q", t.inUse(), want)
 }
 
 // lockAllRoundTrips makes each round trip so slow that the time of the work does not count.
@@ -99,8 +100,8 @@ func setLimits(t *trial) {
 
 func setsFailAtQuota(t *trial) {
 	c := cluster.Start(t.test, 1)
-	_, errs, status := cluster.CLI(t.test, c.ClientEnv(cluster.Admin), "quota", "set", "prefix", t.name+"/", "--holds", "1",
-		"--yes")
+	_, errs, status := cluster.CLI(t.test, c.ClientEnv(cluster.Admin),
+		"quota", "set", "prefix", t.name+"/", "--holds", "1", "--yes")
 	t.require(status == 0, "quota set: %s", errs)
 	client := t.open(request{Endpoint: t.endpoint(t.driver.sdk.addresses(c.Servers[0])[0])})
 	client.start(request{Op: opLock, Name: t.name + "/other"}).succeeds()
@@ -359,7 +360,8 @@ func shareRefusesOtherCount(t *trial) {
 	before := t.awaitShares(first)
 	t.worker(request{Partitions: 6}).returns(errInvalid).saying(`6 partitions`)
 	t.requireMoved(before, t.awaitShares(first), 0)
-	_, err := t.locks.SetLimit(t.test.Context(), &lockv1.SetLimitRequest{Name: t.name + "/members", Limit: 5, Reason: "test"})
+	change := &lockv1.SetLimitRequest{Name: t.name + "/members", Limit: 5, Reason: "test"}
+	_, err := t.locks.SetLimit(t.test.Context(), change)
 	t.require(err == nil, "set the limit: %v", err)
 	t.worker(request{Partitions: 6}).returns(errInvalid).saying(`6 partitions`)
 }
@@ -382,7 +384,7 @@ func closeStopsShare(t *trial) {
 	current, _ := t.locks.CheckToken(t.test.Context(), &lockv1.CheckTokenRequest{Name: t.name + "/0", Token: tokens[0]})
 	t.require(current.GetCurrent() || len(w.worked.now()) < 2, "the lock has ended before its function")
 	members, _ := t.locks.Describe(t.test.Context(), &lockv1.DescribeRequest{Name: t.name + "/members"})
-	t.require(len(members.GetHolders()) == 1 || len(w.worked.now()) < 2, "the membership has ended before the functions")
+	t.require(len(members.GetHolders()) == 1 || len(w.worked.now()) < 2, "the membership has ended too early")
 	closing.succeeds()
 	w.returns(succeeded, errClosed, errCancelled)
 	t.awaitInUse()

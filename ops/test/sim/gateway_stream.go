@@ -95,7 +95,8 @@ func (st *gwStream) read() {
 	for len(st.unread) > 0 && !st.sender.Blocked() {
 		for _, c := range g.inbox.Post(&st.sender, st.unread[0], g.now()) {
 			if !c.Abort {
-				g.toClient(&gwcore.StreamSend{Stream: st.id, Replies: []gwcore.Reply{{Call: c, Failure: c.Overloaded()}}})
+				reply := gwcore.Reply{Call: c, Failure: c.Overloaded()}
+				g.toClient(&gwcore.StreamSend{Stream: st.id, Replies: []gwcore.Reply{reply}})
 			}
 		}
 		st.unread = st.unread[1:]

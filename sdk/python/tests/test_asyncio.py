@@ -266,6 +266,7 @@ def test_lock_stays_held_after_the_end_of_its_loop(b, name):
 async def test_close_reaches_the_other_loops(a, b, name):
     grant = await a.lock(name)
     await asyncio.to_thread(asyncio.run, a.close())
+    await asyncio.sleep(0)  # to_thread does not let this loop run if the thread has already finished
     assert pytest.raises(mortise.LostError, grant.check).value.reason == "closed"
     await until(lambda: not b.describe(name).holders)
 

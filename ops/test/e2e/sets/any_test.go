@@ -77,7 +77,8 @@ func (p *pool) run(t *testing.T, n int) []job {
 
 func TestPoolIsFairAndBusy(t *testing.T) {
 	c := cluster.Start(t, 3)
-	for _, size := range []struct{ jobs, names, reserved int }{{80, 20, 0}, {2000, 200, 0}, {80, 20, 5}, {2000, 200, 5}} {
+	sizes := []struct{ jobs, names, reserved int }{{80, 20, 0}, {2000, 200, 0}, {80, 20, 5}, {2000, 200, 5}}
+	for _, size := range sizes {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			p := newPool(t, c, size.names)
 			for _, name := range p.names[:size.reserved] {
@@ -111,7 +112,7 @@ func TestPoolIsFairAndBusy(t *testing.T) {
 	}
 }
 
-// Callers give up at random moments while nodes fail. Only a grant that a caller has received may leave its minimum hold.
+// Callers give up at random moments while nodes fail. A grant that no caller has received must leave nothing.
 func TestPoolLeavesNothingThroughFailovers(t *testing.T) {
 	c := cluster.Start(t, 3)
 	p := newPool(t, c, 20)
