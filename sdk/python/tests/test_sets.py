@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import gc
 import hashlib
+import itertools
 import signal
 import threading
 import time
@@ -57,21 +58,64 @@ def test_pool_name_fits_and_ends_at_a_character():
     assert _lock_any.pool_name(names) == f"{'é' * 242}#pool-{digest}"
 
 
-def test_full_quota_of_holds_fails_lock_any():
-    w, full = World(), Rejection(429, "QUOTA_EXCEEDED")
-    full.response.body["error"].update(limit_name="client_holds", retry_after_ms=100)
-    respond = w.respond
+def reject_at_quota(w, rejects, retry_after_ms=100):
+    full, respond = Rejection(429, "QUOTA_EXCEEDED"), w.respond
+    full.response.body["error"].update(limit_name="client_holds", retry_after_ms=retry_after_ms)
 
-    def reject_names(attempt):
-        if attempt.method == "Acquire" and attempt.fields["name"] in ("a", "b"):
+    def respond_or_reject(attempt):
+        if attempt.method == "Acquire" and rejects(attempt.fields["name"]):
             raise full
         return respond(attempt)
 
-    w.respond = reject_names
+    w.respond = respond_or_reject
+
+
+def test_full_quota_of_holds_fails_lock_any():
+    w = World()
+    reject_at_quota(w, lambda name: name in ("a", "b"))
     task = w.start(lambda engine: _lock_any.Pool(engine, ["a", "b"], {}, Grant, float("inf"), None).acquire(None))
     w.run_until(2)
     assert pytest.raises(mortise.QuotaError, task.result).value.limit_name == "client_holds"
     assert [a.fields["name"] for a in w.sent("Release")] == [_lock_any.pool_name(["a", "b"])]
+
+
+def test_full_quota_of_holds_fails_lock_all_at_its_last_name():
+    w = World()
+    reject_at_quota(w, lambda name: name == "b")
+    with mock.patch.object(_lock_all, "_MAX_TRIES", 1):
+        task = w.start(lambda engine: _lock_all.acquire(engine, ["a", "b"], {}, Grant, list))
+        w.run_until(2)
+    assert pytest.raises(mortise.QuotaError, task.result).value.limit_name == "client_holds"
+    assert [a.fields["name"] for a in w.sent("Release")] == ["a"]
+
+
+@pytest.mark.parametrize("suffix", ["", "-turn"])
+def test_busy_lock_any_names_its_first_name(suffix):
+    w, names = World(), ["a", "b"]
+    respond, holders = w.respond, [{"holder": "", "token": 1, "mode": "", "permits": 1, "held_for_ms": 0}]
+    state = {"holders": holders, "waiters": 0, "limit": 0, "delayed_ms": 0}
+    w.respond = lambda attempt: state if attempt.method == "Describe" else respond(attempt)
+    w.busy.add(_lock_any.pool_name(names) + suffix)
+    task = w.start(lambda engine: _lock_any.Pool(engine, names, {"timeout": 1}, Grant, 1, None).acquire(None))
+    w.run_until(2)
+    pytest.raises(mortise.HeldError, task.result).match("^none of the 2 names is free: lock 'a' is held$")
+
+
+def test_share_pauses_after_a_rejection_by_a_quota():
+    w = World()
+    respond, holders = w.respond, [{"holder": "", "token": 1, "mode": "counted", "permits": 1, "held_for_ms": 0}]
+    reads = {
+        "Describe": {"holders": holders, "waiters": 0, "limit": 1, "delayed_ms": 0, "version": "v"},
+        "List": {"locks": [], "next_page_token": "", "unreachable_shards": []},
+    }
+    w.respond = lambda attempt: reads.get(attempt.method) or respond(attempt)
+    w.ignores = lambda attempt: "version" in attempt.fields
+    reject_at_quota(w, lambda name: name == "g/0", retry_after_ms=0)  # or a try would have two attempts
+    w.start(_share.Share("g", 1, {}, Grant, None, print, print).join)
+    w.run_until(5)
+    tries = [a.sent for a in w.sent("Acquire") if a.fields["name"] == "g/0"]
+    assert len(tries) > 2
+    assert all(0.5 <= later - earlier <= 1 for earlier, later in itertools.pairwise(tries))
 
 
 def test_lock_any_needs_no_verb_read(connect, b, name):

@@ -265,7 +265,8 @@ class Client(BaseClient):
         There must be 1 to 100,000 distinct names. Free names cost a few round trips together. It waits for one name at
         a time, in the order of their UTF-8 bytes, so concurrent calls neither deadlock nor starve. Other clients see
         the first locks held while it waits for the rest. It raises the errors of lock, or LostError if one of the first
-        grants becomes invalid meanwhile, and then releases the locks that it has acquired.
+        grants becomes invalid meanwhile, and then releases the locks that it has acquired. With several names, a full
+        quota of holds raises QuotaError, whereas lock waits for room.
         """
         for_block = check_use(blocking=True)
         options = _lock_options(options, self._config.max_suspend)

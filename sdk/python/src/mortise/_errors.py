@@ -34,6 +34,11 @@ class QuotaError(MortiseError):
     limit_name = ""
 
 
+def exceeds_holds(error: Exception) -> bool:
+    """A call that has other holds must not wait for room, because such calls could keep the quota full for ever."""
+    return isinstance(error, QuotaError) and error.limit_name.endswith("holds")
+
+
 class UnavailableError(MortiseError):
     """No gateway could serve the request in time."""
 

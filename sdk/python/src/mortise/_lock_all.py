@@ -9,7 +9,7 @@ from ._core.engine import Acquired, AcquiredAll, Engine
 from ._core.hold import Group, Handover, Hold
 from ._core.scheduler import Flag, Task
 from ._core.transport import is_transient
-from ._errors import HeldError, MortiseError
+from ._errors import HeldError, MortiseError, exceeds_holds
 from ._hook import Hook
 from ._options import LockOptions
 
@@ -72,14 +72,15 @@ class _Prefix:
         engine, batch, tries_only = self._engine, _MAX_TRIES, self._options.get("timeout") == 0
         while (start := len(self.kept)) < len(names):
             failure = None
-            if start < len(names) - 1:
+            if len(names) > 1:
                 trying: LockOptions = {**self._options, "timeout": 0}
                 failure = await self._take(names[start : start + batch], trying, engine.transport.soon(self._until))
                 # Under contention, the wasted tries stay proportional to the progress.
                 batch = min(8 * (len(self.kept) - start + 1), _MAX_TRIES)
                 if not failure:
                     continue
-                if engine.scheduler.now >= self._until or (tries_only and isinstance(failure, HeldError)):
+                is_final = exceeds_holds(failure) or (tries_only and isinstance(failure, HeldError))
+                if is_final or engine.scheduler.now >= self._until:
                     raise failure
             if error := await self._take([names[len(self.kept)]], self._options, self._until):
                 is_late = isinstance(error, MortiseError) and is_transient(error)

@@ -11,7 +11,7 @@ from ._base import LockInfo, lock_info
 from ._core.engine import PERMIT_WAIT, Acquired, Engine
 from ._core.hold import Hold, no_grant
 from ._core.transport import is_transient
-from ._errors import HeldError, InvalidError, MortiseError, QuotaError
+from ._errors import HeldError, InvalidError, MortiseError, exceeds_holds
 from ._hook import Hook
 from ._options import MAX_NAME_BYTES, LockOptions
 
@@ -53,7 +53,7 @@ class Pool:
         self._check_nesting(owner)
         counted: LockOptions = {**self._internal, "mode": "counted", "limit": len(self._names)}
         try:
-            permit = (await self._lock_internal(engine, self._name, counted, until=self._until)).hold
+            permit = await self._enter(self._name, counted)
             won = await (self._find() if waits else self._try_free(self._names, self._until))
         except Exception as e:
             if permit:
@@ -80,11 +80,18 @@ class Pool:
     def _within(self, seconds: float) -> float:
         return min(self._engine.scheduler.now + seconds, self._until)
 
+    async def _enter(self, name: str, options: LockOptions) -> Hold:
+        """Acquire the permit or the turn. A refusal names the first name, because the caller knows neither lock."""
+        try:
+            return (await self._lock_internal(self._engine, name, options, until=self._until)).hold
+        except HeldError:
+            raise HeldError(f"lock {self._names[0]!r} is held") from None
+
     async def _find(self) -> Acquired:
         """Find a name for a caller that has a permit. Unless other programs use the names, a guess succeeds."""
         if won := await self._guess():
             return won
-        turn = await self._lock_internal(self._engine, self._name + _TURN, self._internal, until=self._until)
+        turn = await self._enter(self._name + _TURN, self._internal)
         try:
             until = self._within(2 * _PROBE_LIMIT)
             with suppress(MortiseError):
@@ -92,7 +99,7 @@ class Pool:
                 return await self._try_free(self._unlisted(roster), until)
             return await self._wait_for_all()
         finally:
-            self._engine.release(turn.hold)
+            self._engine.release(turn)
 
     async def _guess(self) -> Acquired | None:
         tried: list[str] = []  # the previous guess, whose refusal lacks the age of the hold
@@ -111,8 +118,8 @@ class Pool:
                 if e.reservation:
                     break
             except MortiseError as e:
-                if isinstance(e, QuotaError) and e.limit_name.endswith("holds"):
-                    raise  # the waits for permits can keep that quota full for ever
+                if exceeds_holds(e):
+                    raise
         return None
 
     def _unlisted(self, roster: LockInfo | None) -> list[str]:

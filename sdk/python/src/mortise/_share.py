@@ -153,7 +153,9 @@ class _Member:
                 # Workers that start together all search, so the pause grows with their number.
                 self._min_pause = min(max(0.002 * len(info.holders), 0.05), 0.4)
                 has_risen, self._quota = quota > self._quota, quota
-                self._balance(reset=has_risen)
+                if has_risen:
+                    self._reset_search(self._min_pause)
+                self._balance()
 
     async def _search(self, engine: Engine) -> None:
         while True:
@@ -173,11 +175,13 @@ class _Member:
             self._pause = self._min_pause if self._free else min(2 * self._pause, _MAX_PAUSE)
             self._balance()
 
-    def _balance(self, reset: bool = False) -> None:
-        """Stop the newest terms above the quota, and start terms below it. reset forgets the last search."""
-        if reset:
-            self._pause, self._free = self._min_pause, []
-            self._reset.set()
+    def _reset_search(self, pause: float) -> None:
+        """Forget the last search, and restart the pause before the next search."""
+        self._pause, self._free = pause, []
+        self._reset.set()
+
+    def _balance(self) -> None:
+        """Stop the newest terms above the quota, and start terms below it."""
         quota = 0 if self._leaving else self._quota
         while len(self._kept) > quota:
             term, _ = self._kept.popitem()
@@ -201,13 +205,15 @@ class _Member:
             hold, term.grant = trying.value
             await self._work(term, hold)
             await self._release(hold)
+            self._reset_search(self._min_pause)
         elif isinstance(trying.error, QuotaError):
             self._scheduler.log(logging.WARNING, "the partition %r has no worker: %s", name, trying.error)
+            self._reset_search(_MAX_PAUSE)  # the quota would reject the other free partitions too
         elif trying.error and not isinstance(trying.error, _TRANSIENT):
             share.end(trying.error)
         del self._running[term.partition]
         self._kept.pop(term, None)
-        self._balance(reset=term.grant is not None)
+        self._balance()
 
     async def _work(self, term: Term, hold: Hold) -> None:
         self._scheduler.effects.append(Callback(self._share.start, term))
