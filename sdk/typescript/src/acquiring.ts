@@ -1,7 +1,7 @@
 // What the acquiring calls share: their bounds, and the handling of grants that the application has not seen.
 
 import { now } from "./clock.js";
-import { HeldError, UnavailableError } from "./errors.js";
+import { HeldError, QuotaError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import type { LockOptions } from "./lock-options.js";
 import type { LockInfo } from "./reads.js";
@@ -36,6 +36,11 @@ export function tryWithin(bounds: Bounds, ms = Infinity): Bounds {
 /** Returns the error of a call with several steps. At its timeout, an earlier step may have found a lock busy. */
 export function timeoutCause(bounds: Bounds, error: unknown, earlier: unknown): unknown {
   return error instanceof UnavailableError && earlier instanceof HeldError && now() >= bounds.until ? earlier : error;
+}
+
+/** A call that has other holds must not wait for room, because such calls could keep the quota full for ever. */
+export function exceedsHolds(error: unknown): boolean {
+  return error instanceof QuotaError && (error.limitName ?? "").endsWith("holds");
 }
 
 /** Releases a grant that the application has not seen, in the background. It never rejects. */

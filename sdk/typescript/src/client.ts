@@ -169,7 +169,8 @@ export class Client implements AsyncDisposable {
    * to each lock.
    *
    * Other clients see the first locks held while it waits for the rest. If an acquire fails, or one of the first locks
-   * is lost meanwhile, it frees the others, without a minimum hold or a lock-delay, and rejects with that error.
+   * is lost meanwhile, it frees the others, without a minimum hold or a lock-delay, and rejects with that error. A
+   * full quota of holds fails a call with several names, whereas `lock` waits for room.
    */
   lockAll(names: readonly string[], options: LockOptions = {}): Promise<Grants> {
     return acquireIfAwaited(() => {
@@ -349,7 +350,8 @@ export class Client implements AsyncDisposable {
         } else if (bounds.waits && (e instanceof HeldError || isTransient(e))) {
           const { message, reason, retryAfterMs } = e as MortiseError;
           if (now() >= bounds.until) {
-            throw held ?? (e instanceof UnavailableError ? e : new UnavailableError(message, reason, retryAfterMs));
+            if (held || e instanceof UnavailableError) throw held ?? e;
+            throw Object.assign(new UnavailableError(message, reason, retryAfterMs), { cause: e });
           }
           if (e !== held) this.#context.transport.warnOfWait(message);
           else if (claim) await sleep(Math.min(backoff(tries), bounds.until - now()), ...bounds.signals); // H8

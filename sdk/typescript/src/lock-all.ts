@@ -1,7 +1,7 @@
 // Client.lockAll. docs/internals/sets.md defines the algorithm.
 
 import { type Bounds, discard, handOver, type Locker, settleWithin, timeoutCause } from "./acquiring.js";
-import { tryWithin, withSignal } from "./acquiring.js";
+import { exceedsHolds, tryWithin, withSignal } from "./acquiring.js";
 import type { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
 import type { LockOptions } from "./lock-options.js";
@@ -51,10 +51,11 @@ export async function lockAll(locker: Locker, names: string[], options: LockOpti
     for (let size = maxTries; grants.length < names.length; ) {
       const batch = names.slice(grants.length, grants.length + size);
       tryError = undefined;
-      if (batch.length > 1) {
+      if (names.length > 1) {
         const kept = await keepPrefix(batch);
         size = Math.min(8 * (kept + 1), maxTries); // the wasted tries stay proportional to the progress
         if (kept === batch.length) continue;
+        if (exceedsHolds(tryError)) throw tryError;
       }
       keep(await locker.lock(names[grants.length], options, whileValid));
     }

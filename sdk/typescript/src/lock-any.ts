@@ -1,7 +1,8 @@
 // Client.lockAny. docs/internals/sets.md defines the algorithm.
 
 import { type Bounds, discard, type Locker, releaseWithin, timeoutCause, tryWithin, withSignal } from "./acquiring.js";
-import { HeldError, QuotaError } from "./errors.js";
+import { exceedsHolds } from "./acquiring.js";
+import { HeldError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import type { LockOptions } from "./lock-options.js";
 import type { LockInfo } from "./reads.js";
@@ -50,15 +51,16 @@ export class Pool {
 
   /** Returns an unused grant of one of the names. */
   async lock(): Promise<Grant> {
-    const { locker, names, bounds } = this;
+    const { names, bounds } = this;
     let permit: Grant | undefined;
     try {
-      permit = await locker.lock(this.name, { mode: "counted", limit: names.length }, bounds);
+      permit = await this.enter(this.name, { mode: "counted", limit: names.length });
       const grant = await (bounds.waits ? this.wait() : this.tryFree(names, bounds));
       void this.occupy(names.indexOf(grant.name), permit, grant.hold.ended);
       return grant;
     } catch (e) {
-      const error = timeoutCause(bounds, e, this.busy);
+      const endsAtQuota = e instanceof UnavailableError && exceedsHolds(e.cause); // a wait for room has timed out
+      const error = endsAtQuota ? e.cause : timeoutCause(bounds, e, this.busy);
       if (permit) await releaseWithin(bounds, [permit]);
       if (error instanceof HeldError) {
         error.message = `none of the ${names.length} names is free: ${error.message}`;
@@ -68,11 +70,20 @@ export class Pool {
     }
   }
 
+  /** Acquires the permit or the turn. A refusal names the first name, because the caller knows neither lock. */
+  private async enter(name: string, options: LockOptions): Promise<Grant> {
+    try {
+      return await this.locker.lock(name, options, this.bounds);
+    } catch (e) {
+      throw e instanceof HeldError ? new HeldError(this.names[0], "", "") : e;
+    }
+  }
+
   /** Finds a name for a caller that has a permit. */
   private async wait(): Promise<Grant> {
     const guessed = await this.guess();
     if (guessed) return guessed;
-    const turn = await this.locker.lock(this.name + turnSuffix, {}, this.bounds);
+    const turn = await this.enter(this.name + turnSuffix, {});
     try {
       const probe = tryWithin(this.bounds, 2 * probeMs);
       return await this.tryFree(await this.unlisted(probe), probe).catch(() => this.waitForAll());
@@ -96,8 +107,7 @@ export class Pool {
       try {
         if (tried) return await this.tryName(tried, bounds);
       } catch (e) {
-        // The waits for permits can keep that quota full for ever.
-        if (e instanceof QuotaError && e.limitName?.endsWith("holds")) throw e;
+        if (exceedsHolds(e)) throw e;
       }
     }
     return undefined;

@@ -127,9 +127,9 @@ class Member<T> {
     }
   }
 
-  private resetSearch(): void {
+  private resetSearch(pauseMs = this.minPauseMs): void {
     realTime.clearTimeout(this.pause);
-    [this.pause, this.pauseMs, this.free] = [undefined, this.minPauseMs, []];
+    [this.pause, this.pauseMs, this.free] = [undefined, pauseMs, []];
   }
 
   /** Stops the newest tasks above the quota, and starts tasks below it. */
@@ -176,7 +176,10 @@ class Member<T> {
   private async own(partition: number, signal: AbortSignal): Promise<void> {
     const { group, work, options, log, lock } = this.worker;
     const grant = await lock(`${group}/${partition}`, { ...options, timeoutMs: 0, signal }).catch((e) => {
-      if (e instanceof QuotaError) log("warn", `partition "${group}/${partition}" has no worker: ${e.message}`);
+      if (e instanceof QuotaError) {
+        log("warn", `partition "${group}/${partition}" has no worker: ${e.message}`);
+        this.resetSearch(maxPauseMs); // the quota would reject the other free partitions too
+      }
       if (!isTemporary(e)) throw e;
     });
     if (!grant) return;

@@ -337,6 +337,32 @@ simulatedTest("lockAny fails at a full quota of holds, and gives up its permit",
   assert.equal(held.size, 0);
 });
 
+simulatedTest("lockAny reports its first name if its time ends in the wait for the turn", async (s) => {
+  const { serve } = start(s);
+  s.serve = (r) => {
+    if (!r.body.name?.endsWith("-turn")) serve(r);
+    else if (r.method === "Describe") r.respond({ holders: [{ holder: "rival" }] });
+    else if (r.body.poll) r.respondInterim({ granted: false, queued: true, holder: "rival" });
+    else serve(r);
+  };
+  await assertTimesOut(s, s.client.lockAny(["b", "a"], { timeoutMs: 1000 }), /names is free: lock "a" is held$/);
+});
+
+simulatedTest("share pauses after a rejection by a quota", async (s) => {
+  const { serve } = start(s);
+  const error = { code: "RESOURCE_EXHAUSTED", message: "full", reason: "QUOTA_EXCEEDED", retry_after_ms: 0 };
+  const members = { holders: [{ token: 1 }], limit: 1, version: "v" };
+  s.serve = (r) => {
+    if (r.method === "Describe") return r.body.version || r.respond(members);
+    if (r.method === "List") return r.respond({ locks: [], next_page_token: "", unreachable_shards: [] });
+    return r.body.name === "g/0" ? r.respond({ error: { ...error, limit_name: "client_holds" } }, 429) : serve(r);
+  };
+  void s.client.share("g", 1, forever);
+  await s.runUntil(3000);
+  const tries = sent(s, "Acquire").filter(({ body }) => body.name === "g/0");
+  assert.deepEqual(tries.slice(1).map(({ time }, i) => Math.round(time - tries[i].time)), [750, 750, 750]);
+});
+
 simulatedTest("lockAny stops guessing at a name that another program has held for long", async (s) => {
   const { held, serve } = start(s);
   held.add("a");
