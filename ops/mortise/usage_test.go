@@ -96,6 +96,8 @@ func TestWrongUsage(t *testing.T) {
 		{"lock run --max-hold -1s x -- true", "--max-hold must not be negative", "--help"},
 		{"lock run --max-suspend 11m x -- true", "--max-suspend must be 0s to 10m0s", "--help"},
 		{"lock run --max-suspend 1m --tier fast x -- true", "--max-suspend requires the strict tier", "--tier strict"},
+		{"lock run --any a,b -- true", "--any takes each name as its own argument", "--help"},
+		{"lock run --any a b sh -c true", "put the command and its flags after --", "--any NAME... -- COMMAND"},
 		{"lock run --lock-delay -1s x -- true", "--lock-delay must not be negative, got -1s", "--help"},
 		{"lock hold --lock-delay -1s x", "--lock-delay must not be negative, got -1s", "--help"},
 		{"lock run --try --timeout 1s x -- true", "mutually exclusive", "--timeout 1s"},

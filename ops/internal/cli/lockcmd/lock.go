@@ -429,6 +429,9 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		} else if held != nil && held.Holder == (mortise.Holder{}) && held.Reservation != nil {
 			e.Err = fmt.Errorf("lock %s is reserved by %q for another %s", name,
 				held.Reservation.ClientName, cli.Millis(uint64(held.Reservation.Remaining.Milliseconds())))
+			if value := held.Reservation.Value; value != "" {
+				e.Err = fmt.Errorf("%w, with the value %q", e.Err, value)
+			}
 		} else if held != nil && held.Holder == (mortise.Holder{}) && f.tier.Tier != mortise.Fast {
 			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold or a lock-delay", name)
 		} else if held != nil && held.Holder.Value != "" {

@@ -113,7 +113,9 @@ docs/use/cli.md explains signals, background processes, outages and periodic job
 	c.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if _, unknown := errors.AsType[*pflag.NotExistError](err); unknown {
 			next := "mortise lock run NAME -- COMMAND"
-			if args := cmd.Flags().Args(); len(args) > 1 { // the arguments before the unknown flag
+			if f.any {
+				next = "mortise lock run --any NAME... -- COMMAND"
+			} else if args := cmd.Flags().Args(); len(args) > 1 { // the arguments before the unknown flag
 				next = "mortise lock run " + args[0] + " -- " + strings.Join(args[1:], " ") + " ..."
 			}
 			return cli.Usagef(next, "%v; put the command and its flags after --", err)

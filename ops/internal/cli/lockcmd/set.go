@@ -46,6 +46,8 @@ func (f *acquireFlags) setRequest(cmd *cobra.Command, names []string) (lockReque
 	switch size := len(strings.Join(names, "")); {
 	case f.shared || f.permits != "":
 		return r, cli.Usagef(help, "--shared and --permits require one name, without --any")
+	case f.any && len(names) == 1 && strings.ContainsAny(names[0], " ,"): // it would exclude none of the listed names
+		return r, cli.Usagef(help, "--any takes each name as its own argument, but got the list %q", names[0])
 	case f.any && f.tier.Tier == mortise.Fast:
 		return r, cli.Usagef(help, "--any requires the strict tier")
 	case !f.any && size > maxHeldBytes:

@@ -228,6 +228,8 @@ func TestReservationShowsItsValue(t *testing.T) {
 		handle, _ := lockCommand(t, 0, "reserve --for 1h frozen/1 "+flags+" --value", "release freeze")
 		out, _ := lockCommand(t, 0, "show frozen/1")
 		e2e.RequireMatch(t, out, "release freeze")
+		_, errs := lockCommand(t, 75, "run --try frozen/1 -- true")
+		e2e.RequireMatch(t, errs, `with the value "release freeze"`)
 		lockCommand(t, 0, "unreserve "+handle)
 	}
 }
