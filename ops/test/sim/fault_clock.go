@@ -122,7 +122,7 @@ func (c *wallClocks) mayBeWrong(p *proc) bool {
 
 // staysMinority reports whether a wrong clock on n leaves the wrong clocks in the minority of each of its shards, at
 // every stage of a replica move. A single wrong clock is also allowed where the placement driver makes it half of the
-// voters, or the only voter of a new shard, because an admin could not prevent that.
+// voters, or the only voter of a new shard that gains voters before names, because an admin could not prevent that.
 func (c *wallClocks) staysMinority(m *placementv1.Map, n *node) bool {
 	return !slices.ContainsFunc(m.Shards, func(s *placementv1.Shard) bool {
 		own := placement.ReplicaOn(s, uint64(n.id))
@@ -136,8 +136,18 @@ func (c *wallClocks) staysMinority(m *placementv1.Map, n *node) bool {
 			}
 		}
 		recovering := own.GetRecoveredFrom() != 0 || placement.MigrationOf(m, s.Id).GetRecoveringShard() != 0
-		return own != nil && 2*wrong >= voters && (wrong > 1 || recovering && voters == 1)
+		return own != nil && 2*wrong >= voters && (wrong > 1 || voters == 1 && (recovering || grantsAlone(m, s)))
 	})
+}
+
+// grantsAlone reports whether a shard with a single voter has names, or may receive them from another such shard.
+func grantsAlone(m *placementv1.Map, s *placementv1.Shard) bool {
+	if mig := placement.MigrationOf(m, s.Id); mig != nil && mig.ToShard == s.Id {
+		if _, wants := placement.DestinationVoters(m, mig); wants <= 1 {
+			return true
+		}
+	}
+	return len(placement.Selectors(s)) > 0
 }
 
 // keepMinority corrects the clocks that a new map would take out of the minority, such as that of a survivor.
