@@ -22,6 +22,9 @@ type pool struct {
 	names    []string
 	clients  []*mortise.Client
 	acquires atomic.Int64
+
+	mu    sync.Mutex
+	tries []time.Duration // each took one round trip
 }
 
 func newPool(t *testing.T, c *cluster.Cluster, size int) *pool {
@@ -29,9 +32,15 @@ func newPool(t *testing.T, c *cluster.Cluster, size int) *pool {
 	for i := range size {
 		p.names = append(p.names, fmt.Sprintf("%s/%d", t.Name(), i))
 	}
-	count := func(context.Context, mortise.AcquireInfo) mortise.Trace {
+	count := func(_ context.Context, info mortise.AcquireInfo) mortise.Trace {
 		p.acquires.Add(1)
-		return mortise.Trace{}
+		return mortise.Trace{Acquired: func(_ *mortise.Grant, took time.Duration, _ error) {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if !info.Wait {
+				p.tries = append(p.tries, took)
+			}
+		}}
 	}
 	for range 20 {
 		client := e2e.OpenWith(t, mortise.Config{Endpoints: c.Endpoints(), SessionTTL: time.Minute, Hook: count})
@@ -102,6 +111,13 @@ func TestPoolIsFairAndBusy(t *testing.T) {
 			perJob := float64(p.acquires.Load()) / float64(size.jobs)
 			t.Logf("figure: %.1f acquires per job; names idle for %v (median) and %v (99th percentile); "+
 				"overtaken by at most %v", perJob, idle[len(idle)/2], idle[len(idle)*99/100], overtaken)
+			p.mu.Lock()
+			roundTrip := slices.Sorted(slices.Values(p.tries))[len(p.tries)/2]
+			p.mu.Unlock()
+			t.Logf("figure: the median round trip took %v", roundTrip)
+			if size.reserved == 0 && idle[len(idle)/2] > 10*roundTrip {
+				t.Error("names are idle for over ten round trips")
+			}
 			if overtaken >= time.Second || idle[0] < 0 {
 				t.Errorf("a job was overtaken by a job that came %v later; the shortest gap was %v", overtaken, idle[0])
 			}
