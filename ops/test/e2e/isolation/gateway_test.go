@@ -356,13 +356,10 @@ func (c *isolationCluster) floodFastOps(t *testing.T) {
 	})
 	r.await(t, "fast_ops")
 	victim := e2e.Must(e2e.OpenStream(t.Context(), c.victim, "victim"))(t)
-	stalls := 0
 	for i := range 20 {
 		op := fast.Op{Verb: fast.Acquire, Name: fmt.Sprint("victim/fast/", i), Token: 1}
 		reply := victim.Do(t, e2e.FastCall(op))
-		if reason.Of(reply.GetFailure()) == reason.Overloaded && stalls < 2 {
-			stalls++ // a node that stalls for 100 ms sheds the fast acquires of all accounts
-		} else if !reply.GetAcquire().GetGranted() {
+		if !reply.GetAcquire().GetGranted() {
 			t.Fatalf("the victim's fast acquire: %v", reply)
 		}
 		time.Sleep(50 * time.Millisecond)
