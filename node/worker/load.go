@@ -82,8 +82,8 @@ func (w *Worker) AddLoad(r *nodev1.LoadResponse, busy time.Duration) {
 	r.Total.Bytes += c.AppliedBytes
 	r.Impairment = max(r.Impairment, uint32(w.reportedImpairment()))
 	r.UnfitTicks += w.condition.unfitTicks
-	r.Overloaded = r.Overloaded || w.gatewayShed || c.Rejected > w.reportedRejections
-	w.reportedRejections, w.gatewayShed = c.Rejected, false
+	r.Overloaded = r.Overloaded || w.gatewayQueued || c.Rejected > w.reportedRejections
+	w.reportedRejections, w.gatewayQueued = c.Rejected, false
 }
 
 // Loads returns a report for each shard with a ready leader on this worker, in shard order. Call it only between steps.

@@ -20,7 +20,7 @@ func nanos(millis uint64) int64 { return int64(min(millis, 1<<40)) * ms }
 // request validates a gateway's request and routes it to its shard.
 func (w *Worker) request(q Request) {
 	req := q.Req
-	w.gatewayShed = w.gatewayShed || req.GetShedding()
+	w.gatewayQueued = w.gatewayQueued || req.GetShedding()
 	if _, ok := req.GetOp().(*nodev1.Request_Locate); ok {
 		w.locate(q.Stream, req)
 		return

@@ -46,8 +46,8 @@ type Worker struct {
 
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
 	reportedRejections uint64
-	// gatewayShed is set if a request since the previous AddLoad had waited long in a gateway's queue.
-	gatewayShed bool
+	// gatewayQueued is set if a request since the previous AddLoad had waited long in a gateway's queue.
+	gatewayQueued bool
 }
 
 // New returns a worker for restored replicas. It fails if the configuration is invalid or the stored state is
