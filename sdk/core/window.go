@@ -9,6 +9,9 @@ import (
 const (
 	// defaultWindow applies until a gateway has set a window.
 	defaultWindow = 4
+	// startedSlots is the least number of slots that started work may use. A window can shrink to 1 while dozens of
+	// acquires are in flight, and their releases would outlast their leases in a single slot (TestOverload).
+	startedSlots = 8
 	slotTime      = 2 * time.Second
 )
 

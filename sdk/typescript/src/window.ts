@@ -6,6 +6,8 @@ import { List } from "./list.js";
 
 /** Applies until a gateway has set a window. */
 export const defaultWindow = 4;
+/** The least number of slots for started work. A backlog of releases would outlast its leases in a window of 1. */
+const startedSlots = 8;
 /** The time after which an attempt without a reply gives up its slot. */
 export const slotTime = 2000;
 
@@ -97,9 +99,14 @@ export class Windows {
     }
   }
 
+  private slots(window: Window): number {
+    if (window !== this.main) return 1;
+    return Math.max(this.gateways.window, window.queue.started.first ? startedSlots : 1);
+  }
+
   private fill(window: Window, now: number): void {
     // The size is read each time, because an attempt can replace an idle connection and so reset the window.
-    while (window.inUse < (window === this.main ? this.gateways.window : 1) && window.hasQueue) {
+    while (window.inUse < this.slots(window) && window.hasQueue) {
       window.inUse++;
       window.shift(now).onSlot(window, now);
     }

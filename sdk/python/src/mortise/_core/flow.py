@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from .failover import Failover
 from .scheduler import Flag, Scheduler, Task
-from .window import Waiter, Window, Work
+from .window import STARTED_SLOTS, Waiter, Window, Work
 
 
 class ScheduledWindow(Window):
@@ -19,6 +19,8 @@ class ScheduledWindow(Window):
 
     def enqueue(self, call: Waiter, work: Work) -> None:
         self.queues[work][call] = self._scheduler.now
+        if work is Work.STARTED:
+            self.changed.set()
         if not self._serving:
             self._keep_serving()
 
@@ -43,7 +45,10 @@ class Windows:
     """The ordinary window, and a window of one slot for each stalled shard, whose calls must not take all slots."""
 
     def __init__(self, scheduler: Scheduler, failover: Failover) -> None:
-        self.ordinary = ScheduledWindow(scheduler, lambda: failover.window, failover.window_changed)
+        def size() -> int:
+            return max(failover.window, STARTED_SLOTS) if self.ordinary.queues[Work.STARTED] else failover.window
+
+        self.ordinary: ScheduledWindow = ScheduledWindow(scheduler, size, failover.window_changed)
         self._stalled: dict[int, ScheduledWindow] = {}
         self._scheduler = scheduler
 

@@ -11,6 +11,8 @@ import java.util.Map;
 final class FlowControl {
     /** Applies until a gateway has set a window on its connection. */
     static final long DEFAULT_WINDOW = 4;
+    /** The least number of slots for started work. A backlog of releases would outlast its leases in a window of 1. */
+    private static final long STARTED_SLOTS = 8;
     /** The time after which a slot ends without a reply. */
     static final long SLOT_TIME = 2 * Loop.SECOND;
 
@@ -42,6 +44,10 @@ final class FlowControl {
         return failover.preferred == null ? DEFAULT_WINDOW : failover.preferred.window;
     }
 
+    private long ordinarySlots() {
+        return ordinary.hasStartedWork() ? Math.max(slots(), STARTED_SLOTS) : slots();
+    }
+
     boolean overloaded() {
         return slots() == 1;
     }
@@ -63,7 +69,7 @@ final class FlowControl {
     }
 
     private void drain(Window window) {
-        while (window.hasQueue() && window.inUse < (window == ordinary ? slots() : 1)) {
+        while (window.hasQueue() && window.inUse < (window == ordinary ? ordinarySlots() : 1)) {
             window.next(loop.now).onSlot(window);
         }
     }

@@ -53,6 +53,10 @@ final class Window {
         return (oldestWillGiveUp ? newWork.pollLastEntry() : newWork.pollFirstEntry()).getValue().call;
     }
 
+    boolean hasStartedWork() {
+        return !startedWork.isEmpty();
+    }
+
     boolean hasNewWork() {
         return !newWork.isEmpty();
     }
