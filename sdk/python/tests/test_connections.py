@@ -166,7 +166,7 @@ def test_token_over_plaintext_needs_the_option(monkeypatch):
     connect(allow_plaintext_token=True)
     monkeypatch.setenv("MORTISE_ALLOW_PLAINTEXT_TOKEN", "1")
     connect()
-    monkeypatch.setenv("MORTISE_ALLOW_PLAINTEXT_TOKEN", "yes")
+    monkeypatch.setenv("MORTISE_ALLOW_PLAINTEXT_TOKEN", "maybe")
     pytest.raises(mortise.InvalidError, connect).match("must be true")
 
 

@@ -7,10 +7,9 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Self, Unpack
 
-from . import _clock, _network, _options
+from . import _clock, _input, _network, _options
 from ._core.hold import Hold
 from ._core.scheduler import Flag, Log
 from ._core.transport import Json
@@ -141,13 +140,6 @@ def release_limit(kind: type[BaseException] | None) -> float:
     return math.inf if kind is None or issubclass(kind, Exception) else _clock.now() + _clock.CLEANUP_WAIT
 
 
-def _env_flag(variable: str) -> bool:
-    value = os.environ.get(variable, "")
-    if value not in ("true", "1", "false", "0", ""):
-        raise InvalidError(f"{variable} must be true, 1, false or 0 (is {value!r})")
-    return value in ("true", "1")
-
-
 class BaseClient:
     def __init__(self, endpoints: Sequence[str], **options: Unpack[ClientOptions]) -> None:
         self._config = config = _options.config(endpoints, options)
@@ -157,7 +149,7 @@ class BaseClient:
         if config.ca_file or config.cert_file:
             try:
                 self._tls.context()
-            except OSError as e:
+            except (OSError, ValueError) as e:
                 raise InvalidError(f"cannot load ca_file, cert_file or key_file: {e}") from e
 
     def _limit(self, timeout: float | None) -> float:
@@ -180,15 +172,17 @@ class BaseClient:
         variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID,
         MORTISE_ALLOW_PLAINTEXT_TOKEN, and MORTISE_AUTH_TOKEN_FILE (read again when needed) or MORTISE_AUTH_TOKEN.
         """
-        env = os.environ.get
-        found: Json = {key: env(f"MORTISE_{key.upper()}") or None for key in ("ca_file", "cert_file", "key_file")}
+        env = _input.variable
+        found: Json = {key: env(f"MORTISE_{key.upper()}") for key in ("ca_file", "cert_file", "key_file")}
         if endpoints is None:
             local = "https://127.0.0.1:7421" if any(found.values()) else "http://127.0.0.1:7421"
             endpoints = (env("MORTISE_HTTP_ENDPOINTS") or local).replace(",", " ").split()
         found["cluster_id"] = env("MORTISE_CLUSTER_ID")
-        found["allow_plaintext_token"] = _env_flag("MORTISE_ALLOW_PLAINTEXT_TOKEN")
+        found["allow_plaintext_token"] = _input.boolean_variable("MORTISE_ALLOW_PLAINTEXT_TOKEN")
         token_file = env("MORTISE_AUTH_TOKEN_FILE")
-        found["token"] = Path(token_file).read_text if token_file else env("MORTISE_AUTH_TOKEN")
+        found["token"] = _input.TokenFile(token_file) if token_file else env("MORTISE_AUTH_TOKEN")
+        if "cert_file" in options and not options["cert_file"]:
+            found["key_file"] = None
         found.update(options)
         return cls(endpoints, **found)
 

@@ -244,6 +244,7 @@ class Client(BaseClient):
         Raises:
             HeldError: The timeout has passed, and the service has reported the lock as busy.
             UnavailableError: The timeout has passed without such a response.
+            QuotaError: The timeout has passed while a quota or an overload delayed the call, or a quota rules it out.
             InvalidError: The call would wait for an enclosing block of this thread. Locks are not reentrant.
             MortiseError: Any other failure. The acquire is then cancelled, as it is after KeyboardInterrupt.
         """

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 
-from . import _clock
+from . import _clock, _input
 from ._connections import Connections
 from ._core.engine import Engine
 from ._core.scheduler import Log, Scheduler
@@ -51,6 +51,11 @@ class TLSFiles:
         stats = [os.stat(path) for path in (c.ca_file, c.cert_file, c.key_file) if path]
         version, cached = [(s.st_ino, s.st_ctime_ns, s.st_size) for s in stats], self._cached
         if not cached or cached[0] != version:
+            # OpenSSL reads the files again, because ssl takes a private key only as a path. It skips byte order marks.
+            for path in filter(None, (c.ca_file, c.cert_file)):
+                _input.check_pem(path, _input.CERTIFICATE)
+            if c.cert_file:
+                _input.check_pem(c.key_file or c.cert_file, _input.PRIVATE_KEY)
             context = ssl.create_default_context(cafile=c.ca_file or None)
             if c.cert_file:
                 context.load_cert_chain(c.cert_file, c.key_file or None)

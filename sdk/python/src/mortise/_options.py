@@ -181,6 +181,10 @@ def _path(argument: str, value: Any) -> str:
     return os.fsdecode(value)
 
 
+def _cluster_id(argument: str, value: Any) -> str:
+    return text(argument, value).strip().lower()
+
+
 def _token(argument: str, value: Any) -> Any:
     _require(isinstance(value, str) or callable(value), argument, "a str or callable", value)
     return value
@@ -203,7 +207,7 @@ _CLIENT_CHECKS: _Checks = {
     "ca_file": _path,
     "cert_file": _path,
     "key_file": _path,
-    "cluster_id": text,
+    "cluster_id": _cluster_id,
     "hook": _hook,
 }
 _LOCK_CHECKS: _Checks = {
@@ -323,7 +327,9 @@ def config(endpoints: Sequence[str], options: ClientOptions) -> Config:
     if not endpoints:
         raise InvalidError("endpoints must have at least one URL")
     checked = _check(options, _CLIENT_CHECKS)
-    parsed = tuple(_endpoint(text("an endpoint", url), checked) for url in endpoints)
+    if checked.get("key_file") and not checked.get("cert_file"):
+        raise InvalidError("key_file requires cert_file")
+    parsed = tuple(_endpoint(text("an endpoint", url).strip(), checked) for url in endpoints)
     if not all(endpoint.loopback for endpoint in parsed):
         checked["ignored_proxy"] = next(filter(os.environ.get, _PROXY_VARIABLES), "")
     return Config(parsed, **checked)

@@ -1,18 +1,18 @@
 """Finds the server for DevServer. The Java and TypeScript SDKs search in the same order."""
 
-import os
 import platform
 import shutil
 from importlib import metadata
 
 from ._errors import MortiseError
+from ._input import variable
 
 _PACKAGE = "mortise-lock-test-server"
 
 
 def find_binary() -> str:
     """Return MORTISE_BIN, or else the binary of the test-server package, or else mortise in the PATH."""
-    if binary := os.environ.get("MORTISE_BIN") or _packaged_binary() or shutil.which("mortise"):
+    if binary := variable("MORTISE_BIN") or _packaged_binary() or shutil.which("mortise"):
         return binary
     system, machine = platform.system(), platform.machine()
     if system not in ("Linux", "Darwin") or machine not in ("x86_64", "aarch64", "arm64"):

@@ -12,6 +12,7 @@ from wsproto.utilities import generate_accept_token, generate_nonce
 
 from ._core.transport import Response
 from ._errors import DeniedError
+from ._input import parse_token
 from ._options import Endpoint
 
 _MAX_RESPONSE_BYTES = 64 << 20
@@ -77,9 +78,13 @@ class WantCredential:
 
 def authorization(token: object) -> str:
     """Return the value of the header Authorization, which is empty without a token, or raise DeniedError."""
-    if not isinstance(token, str) or not (token.isascii() and token.strip().isprintable()):
-        raise DeniedError("the bearer token must be a str of printable ASCII")
-    return f"Bearer {token.strip()}" if token.strip() else ""
+    if not isinstance(token, str):
+        raise DeniedError("the bearer token must be a str")
+    try:
+        token = parse_token(token)
+    except ValueError as e:
+        raise DeniedError(f"cannot get the bearer token: {e}") from None
+    return f"Bearer {token}" if token else ""
 
 
 class Handshake:
