@@ -11,6 +11,7 @@ import { Grant } from "./grant.js";
 import type { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
 import { type Hook, Observation } from "./hook.js";
+import { booleanVariable, tokenFromFile, variable } from "./input.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
 import { Leases } from "./leases.js";
 import { lockAll, maxLockAllNames } from "./lock-all.js";
@@ -24,7 +25,7 @@ import {
   type LockOptions,
   withSuspension,
 } from "./lock-options.js";
-import { booleanFromEnv, checkClientOptions, type ClientOptions, logTo } from "./options.js";
+import { checkClientOptions, type ClientOptions, logTo } from "./options.js";
 import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions, reserved } from "./reads.js";
 import { formatHandle, newKey, parseHandle } from "./reservations.js";
 import { checkWork, type PartitionWork, runLeader, runScoped, type Work } from "./scope.js";
@@ -38,7 +39,6 @@ import { acquireIfAwaited } from "./using.js";
 import { keepAlive, sleep } from "./waiting.js";
 
 const { AsyncResource } = process.getBuiltinModule("node:async_hooks");
-const { readFile } = process.getBuiltinModule("node:fs/promises");
 const { hostname } = process.getBuiltinModule("node:os");
 
 /** How long a wait behind a hold of its own client stays silent, because tasks that take turns are normal. */
@@ -100,17 +100,18 @@ export class Client implements AsyncDisposable {
    * MORTISE_AUTH_TOKEN_FILE (read for every new connection) or MORTISE_AUTH_TOKEN.
    */
   static fromEnv(options: Partial<ClientOptions> = {}): Client {
-    const { env } = process;
-    const local = env.MORTISE_CA_FILE || env.MORTISE_CERT_FILE ? "https://127.0.0.1:7421" : "http://127.0.0.1:7421";
-    const tokenFile = env.MORTISE_AUTH_TOKEN_FILE;
+    const [caFile, certFile] = [variable("MORTISE_CA_FILE"), variable("MORTISE_CERT_FILE")];
+    const local = caFile || certFile ? "https://127.0.0.1:7421" : "http://127.0.0.1:7421";
+    const tokenFile = variable("MORTISE_AUTH_TOKEN_FILE");
+    const cancelsCertificate = Object.hasOwn(options, "certFile") && !options.certFile;
     return new Client({
-      endpoints: (env.MORTISE_HTTP_ENDPOINTS || local).split(/[\s,]+/).filter(Boolean),
-      caFile: env.MORTISE_CA_FILE,
-      certFile: env.MORTISE_CERT_FILE,
-      keyFile: env.MORTISE_KEY_FILE,
-      clusterId: env.MORTISE_CLUSTER_ID,
-      token: tokenFile ? () => readFile(tokenFile, "utf8") : env.MORTISE_AUTH_TOKEN,
-      allowPlaintextToken: booleanFromEnv("MORTISE_ALLOW_PLAINTEXT_TOKEN"),
+      endpoints: (variable("MORTISE_HTTP_ENDPOINTS") ?? local).split(/[\s,]+/).filter(Boolean),
+      caFile,
+      certFile,
+      keyFile: cancelsCertificate ? undefined : variable("MORTISE_KEY_FILE"),
+      clusterId: variable("MORTISE_CLUSTER_ID"),
+      token: tokenFile ? tokenFromFile(tokenFile) : variable("MORTISE_AUTH_TOKEN"),
+      allowPlaintextToken: booleanVariable("MORTISE_ALLOW_PLAINTEXT_TOKEN"),
       ...options,
     });
   }

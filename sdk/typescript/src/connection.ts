@@ -5,11 +5,10 @@ import { now, realTime } from "./clock.js";
 import { DeniedError, InvalidError, UnavailableError } from "./errors.js";
 import { errorOf, isBroken, isErrorBody, isTransient, type Outcome, type Result } from "./failures.js";
 import type { Gateway } from "./gateway.js";
+import { parseToken } from "./input.js";
 import type { ClientOptions } from "./options.js";
 import { tlsHint } from "./remedies.js";
 import type { WebSocket } from "./websocket.js";
-
-const { validateHeaderValue } = process.getBuiltinModule("node:http");
 
 /** Requests share a message up to this size. It also bounds the socket's buffer in the process. */
 const batchBytes = 64 * 1024;
@@ -112,8 +111,7 @@ export class Connection {
   private async authorization(): Promise<Record<string, string>> {
     const { token } = this.identity;
     if (!token) return {};
-    const authorization = `Bearer ${(typeof token === "string" ? token : await token()).trim()}`;
-    validateHeaderValue("authorization", authorization); // the handshake sends it verbatim
+    const authorization = `Bearer ${parseToken(typeof token === "string" ? token : await token())}`;
     return { authorization, [refreshHeader]: "true" };
   }
 

@@ -7,12 +7,12 @@ import { InvalidError, type MortiseError, UnavailableError } from "./errors.js";
 import { budget, Failover, period, timeout } from "./failover.js";
 import type { Outcome } from "./failures.js";
 import { Gateway, hostOf } from "./gateway.js";
+import { readPem } from "./input.js";
 import type { ClientOptions, Log } from "./options.js";
 import { proxyHint } from "./remedies.js";
 import { defaultWindow } from "./window.js";
 
 const dns = process.getBuiltinModule("node:dns/promises");
-const { readFileSync } = process.getBuiltinModule("node:fs");
 const { isIP } = process.getBuiltinModule("node:net");
 const tls = process.getBuiltinModule("node:tls");
 
@@ -43,7 +43,8 @@ function parseEndpoint(endpoint: string, options: ClientOptions): URL {
 function tlsFiles({ caFile, certFile, keyFile }: ClientOptions): () => SecureContext {
   let cached: [string, SecureContext] | undefined;
   return () => {
-    const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file, "utf8") : undefined));
+    const [ca, cert] = [caFile, certFile].map((file) => (file ? readPem(file, "certificate") : undefined));
+    const key = keyFile ? readPem(keyFile, "unencrypted private key") : undefined;
     const contents = [ca, cert, key].join();
     if (cached?.[0] !== contents) cached = [contents, tls.createSecureContext({ ca, cert, key })];
     return cached[1];
@@ -87,7 +88,7 @@ export class Gateways {
     private readonly log: Log,
   ) {
     this.failover = new Failover(period(ttlMs));
-    this.identity = { token: options.token, clusterId: options.clusterId ?? "" };
+    this.identity = { token: options.token, clusterId: options.clusterId?.trim().toLowerCase() ?? "" };
     this.context = tlsFiles(options);
     try {
       if (options.caFile || options.certFile) this.context();

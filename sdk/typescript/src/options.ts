@@ -1,6 +1,7 @@
 // The options of clients, and their validation.
 
-import { atLeast, boolean, callable, check, checkOptions, oneOf, type Rule, string, whole } from "./checks.js";
+import { atLeast, boolean, callable, check, checkOptions, type Rule, string, whole } from "./checks.js";
+import { InvalidError } from "./errors.js";
 import type { Hook } from "./hook.js";
 import { notify } from "./notify.js";
 
@@ -65,7 +66,7 @@ const clientRules: Record<keyof ClientOptions, Rule> = {
   caFile: string,
   certFile: string,
   keyFile: string,
-  clusterId: ["printable ASCII without white space", (v) => typeof v === "string" && /^[!-~]*$/.test(v)],
+  clusterId: ["printable ASCII without white space", (v) => typeof v === "string" && /^[!-~]*$/.test(v.trim())],
   hook: callable,
   logger: ["an object with debug, info and warn", (v) => [v?.debug, v?.info, v?.warn].every(callable[1])],
 };
@@ -74,11 +75,5 @@ const clientRules: Record<keyof ClientOptions, Rule> = {
 export function checkClientOptions(options: ClientOptions): void {
   checkOptions(options, clientRules);
   check("endpoints", options.endpoints, clientRules.endpoints);
-}
-
-/** @internal Returns the value of a boolean environment variable. */
-export function booleanFromEnv(variable: string): boolean {
-  const value = process.env[variable] || "false";
-  check(variable, value, oneOf("true", "1", "false", "0"));
-  return value === "true" || value === "1";
+  if (!options.certFile !== !options.keyFile) throw new InvalidError("certFile and keyFile must both be set");
 }

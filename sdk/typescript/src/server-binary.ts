@@ -12,7 +12,7 @@ const platforms = ["linux-x64", "linux-arm64", "darwin-x64", "darwin-arm64"];
 /** Returns MORTISE_BIN, or else the binary of the test-server package, or else mortise in the PATH. */
 export function findBinary(): string {
   const platform = `${process.platform}-${process.arch}`;
-  const binary = process.env.MORTISE_BIN || packagedBinary(platform) || binaryInPath();
+  const binary = process.env.MORTISE_BIN?.trim() || packagedBinary(platform) || binaryInPath();
   if (binary) return binary;
   if (!platforms.includes(platform)) {
     throw new MortiseError(

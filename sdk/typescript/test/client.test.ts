@@ -20,6 +20,7 @@ import "./trace.test.js";
 import "./contract.test.js";
 import "./session.test.js";
 import "./network.test.js";
+import "./input.test.js";
 import "./hook.test.js";
 import "./call-sites.test.js";
 import "./server-binary.test.js";

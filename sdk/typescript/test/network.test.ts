@@ -101,7 +101,7 @@ test("a ping is answered", async (t) => {
 });
 
 test("a cluster ID must be valid in a header", () => {
-  assert.throws(() => new Client({ endpoints: ["http://proxy"], clusterId: "c\n" }), /InvalidError: clusterId must/);
+  assert.throws(() => new Client({ endpoints: ["http://proxy"], clusterId: "c\nd" }), /InvalidError: clusterId must/);
 });
 
 test("a dropped upgrade is reported and retried", async (t) => {
@@ -196,5 +196,5 @@ test("a token needs an option for plaintext beyond loopback", (t) => {
   for (const value of ["true", "1"]) create(value);
   for (const endpoint of ["http://[::1]:7421", "http://LOCALHOST."]) create("", endpoint);
   for (const value of ["false", "0", ""]) assert.throws(() => create(value), /allowPlaintextToken/);
-  assert.throws(() => create("yes"), /MORTISE_ALLOW_PLAINTEXT_TOKEN must be/);
+  assert.throws(() => create("maybe"), /MORTISE_ALLOW_PLAINTEXT_TOKEN must be/);
 });
