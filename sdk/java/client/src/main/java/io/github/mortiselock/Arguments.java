@@ -3,6 +3,7 @@ package io.github.mortiselock;
 import io.github.mortiselock.core.Core;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.Locale;
 import java.util.Objects;
 
 /** Checks of arguments. The service checks the limits that it defines. */
@@ -38,6 +39,14 @@ final class Arguments {
     /** Returns a duration in milliseconds, rounded up. */
     static long millis(String field, Duration value) {
         return (nanos(field, value) + 999_999) / 1_000_000;
+    }
+
+    static boolean bool(String field, String value) {
+        return switch (value.toLowerCase(Locale.ROOT)) {
+            case "true", "t", "yes", "y", "on", "1" -> true;
+            case "false", "f", "no", "n", "off", "0" -> false;
+            default -> throw new IllegalArgumentException(field + " must be true or false, got \"" + value + "\"");
+        };
     }
 
     /** Rejects an unpaired surrogate, which would be encoded as "?" and so merge different names. */

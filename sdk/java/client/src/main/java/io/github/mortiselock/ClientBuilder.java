@@ -4,8 +4,8 @@ import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Route;
 import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Tls;
+import io.github.mortiselock.http.Tokens;
 import java.io.IOException;
-import java.io.UncheckedIOException;
 import java.net.InetAddress;
 import java.net.URI;
 import java.net.UnknownHostException;
@@ -13,10 +13,13 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.Objects;
+import java.util.function.BiConsumer;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.regex.Matcher;
@@ -52,30 +55,30 @@ public final class ClientBuilder {
     /**
      * Applies those of these environment variables that are set: {@code MORTISE_HTTP_ENDPOINTS} (URLs, separated by
      * commas), {@code MORTISE_CA_FILE}, {@code MORTISE_CERT_FILE}, {@code MORTISE_KEY_FILE},
-     * {@code MORTISE_CLUSTER_ID}, {@code MORTISE_ALLOW_PLAINTEXT_TOKEN} (true, 1, false or 0), and
+     * {@code MORTISE_CLUSTER_ID}, {@code MORTISE_ALLOW_PLAINTEXT_TOKEN} (true or false), and
      * {@code MORTISE_AUTH_TOKEN_FILE} or else {@code MORTISE_AUTH_TOKEN}.
      */
     public ClientBuilder fromEnv() {
-        env("HTTP_ENDPOINTS", value -> endpoints(value.split("[,\\s]+")));
-        env("CA_FILE", value -> caFile = Path.of(value));
-        env("CERT_FILE", value -> certFile = Path.of(value));
-        env("KEY_FILE", value -> keyFile = Path.of(value));
-        env("CLUSTER_ID", this::clusterId);
-        env("AUTH_TOKEN", this::token);
-        env("AUTH_TOKEN_FILE", value -> tokenFile(Path.of(value)));
-        env("ALLOW_PLAINTEXT_TOKEN", value -> {
-            String rule = "MORTISE_ALLOW_PLAINTEXT_TOKEN must be true, 1, false or 0";
-            Arguments.require(value.matches("true|1|false|0"), rule, value);
-            allowPlaintextToken(value.matches("true|1"));
-        });
-        return this;
+        return fromEnv(System.getenv());
     }
 
-    private static void env(String suffix, Consumer<String> set) {
-        String value = System.getenv("MORTISE_" + suffix);
-        if (value != null && !value.isBlank()) {
-            set.accept(value.strip());
-        }
+    ClientBuilder fromEnv(Map<String, String> variables) {
+        BiConsumer<String, Consumer<String>> env = (suffix, set) -> {
+            String value = variables.getOrDefault("MORTISE_" + suffix, "").strip();
+            if (!value.isEmpty()) {
+                set.accept(value);
+            }
+        };
+        env.accept("HTTP_ENDPOINTS", value -> endpoints(value.split("[,\\s]+")));
+        env.accept("CA_FILE", value -> caFile = Path.of(value));
+        env.accept("CERT_FILE", value -> certFile = Path.of(value));
+        env.accept("KEY_FILE", value -> keyFile = Path.of(value));
+        env.accept("CLUSTER_ID", this::clusterId);
+        env.accept("AUTH_TOKEN", this::token);
+        env.accept("AUTH_TOKEN_FILE", value -> tokenFile(Path.of(value)));
+        env.accept("ALLOW_PLAINTEXT_TOKEN",
+                value -> allowPlaintextToken(Arguments.bool("MORTISE_ALLOW_PLAINTEXT_TOKEN", value)));
+        return this;
     }
 
     /**
@@ -83,7 +86,7 @@ public final class ClientBuilder {
      * a proxy. Every address of a host counts as a gateway. The default is port 7421 of 127.0.0.1.
      */
     public ClientBuilder endpoints(String... urls) {
-        endpoints = List.of(urls);
+        endpoints = Arrays.stream(urls).map(String::strip).filter(url -> !url.isEmpty()).toList();
         return this;
     }
 
@@ -124,7 +127,7 @@ public final class ClientBuilder {
 
     /** Sets the expected cluster. The default is the first one that responds. */
     public ClientBuilder clusterId(String id) {
-        clusterId = Objects.requireNonNull(id, "id");
+        clusterId = Objects.requireNonNull(id, "id").strip().toLowerCase(Locale.ROOT);
         return this;
     }
 
@@ -151,14 +154,7 @@ public final class ClientBuilder {
 
     /** Sets a file with a bearer token, which is read for every new connection and before a JWT expires. */
     public ClientBuilder tokenFile(Path file) {
-        Objects.requireNonNull(file, "file");
-        return token(() -> {
-            try {
-                return Files.readString(file);
-            } catch (IOException e) {
-                throw new UncheckedIOException(e);
-            }
-        });
+        return token(Tokens.fromFile(Objects.requireNonNull(file, "file")));
     }
 
     /** Sets a PEM file of the CAs to trust, which is read for every new connection. The default is the JVM's CAs. */

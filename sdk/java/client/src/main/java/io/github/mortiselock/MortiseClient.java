@@ -95,6 +95,7 @@ public final class MortiseClient implements AutoCloseable {
      * @param name 1 to 512 bytes of UTF-8 without control characters
      * @throws LockHeldException if the lock was busy until the {@linkplain LockOptions#withTimeout timeout}
      * @throws UnavailableException if the timeout passed before the service responded
+     * @throws QuotaException if a quota or an overload delayed the call until the timeout, or a quota rules it out
      */
     public Grant lock(String name, LockOptions options) throws InterruptedException {
         return handOver(lockUnused(name, options));

@@ -243,16 +243,11 @@ final class Network {
     }
 
     private String bearerToken() {
-        String value;
         try {
-            value = token.get().strip();
+            return Tokens.parse(token.get(), "");
         } catch (RuntimeException e) {
             throw new DeniedException("cannot get the bearer token: " + e, "");
         }
-        if (!value.chars().allMatch(c -> c >= ' ' && c <= '~')) {
-            throw new DeniedException("the bearer token must be printable ASCII", "");
-        }
-        return value;
     }
 
     /** Returns the hint for a refusal that is not from a gateway. */

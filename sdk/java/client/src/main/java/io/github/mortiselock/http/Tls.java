@@ -4,7 +4,6 @@ import static java.nio.charset.StandardCharsets.ISO_8859_1;
 
 import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
-import java.io.FileInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.lang.System.Logger.Level;
@@ -105,12 +104,13 @@ public final class Tls {
     }
 
     private static String read(Path file) throws IOException {
-        if (file == null) {
-            return "";
-        }
-        try (InputStream in = new FileInputStream(file.toFile())) {
-            return new String(in.readAllBytes(), ISO_8859_1);
-        }
+        // The JDK would skip a certificate that follows a byte order mark, also in the middle of joined files.
+        return file == null ? "" : TextFile.read(file, TextFile.MAX_PEM).replace("\uFEFF", "");
+    }
+
+    private static GeneralSecurityException lacks(Path file, String text, String kind) {
+        String cause = text.contains("\0") ? TextFile.NOT_UTF8 + "," : "has no " + kind;
+        return new GeneralSecurityException(file + " " + cause + " in PEM format");
     }
 
     private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
@@ -121,7 +121,7 @@ public final class Tls {
 
     private static Certificate[] certificates(Path file, String pem) throws GeneralSecurityException {
         if (!pem.contains("-----BEGIN CERTIFICATE-----")) {
-            throw new GeneralSecurityException(file + " has no certificate in PEM format");
+            throw lacks(file, pem, "certificate");
         }
         InputStream in = new ByteArrayInputStream(pem.getBytes(ISO_8859_1));
         return CertificateFactory.getInstance("X.509").generateCertificates(in).toArray(new Certificate[0]);
@@ -130,7 +130,7 @@ public final class Tls {
     private PrivateKey privateKey(String pem, PublicKey publicKey) throws GeneralSecurityException {
         Matcher match = KEY.matcher(pem);
         if (!match.find()) {
-            throw new GeneralSecurityException(keyFile + " has no unencrypted private key in PEM format");
+            throw lacks(keyFile, pem, "unencrypted private key");
         }
         byte[] key = Base64.getMimeDecoder().decode(match.group(2));
         if (!match.group(1).isEmpty()) {

@@ -33,7 +33,7 @@ record ServerBinary(Path path, boolean temporary) implements AutoCloseable {
 
     /** Returns MORTISE_BIN, or else the binary of the test-server package, or else mortise in the PATH. */
     static ServerBinary find(Map<String, String> environment, ClassLoader loader, String platform) throws IOException {
-        String configured = environment.getOrDefault("MORTISE_BIN", "");
+        String configured = environment.getOrDefault("MORTISE_BIN", "").strip();
         if (!configured.isEmpty()) {
             return new ServerBinary(Path.of(configured), false);
         }

@@ -29,6 +29,7 @@ import org.springframework.core.task.TaskExecutor;
 import org.springframework.integration.support.locks.LockRegistry;
 import org.springframework.scheduling.TaskScheduler;
 import org.springframework.util.ObjectUtils;
+import org.springframework.util.StringUtils;
 
 /**
  * Defines a {@link MortiseClient} from the {@link MortiseProperties}, and a bean for each of ShedLock, Spring
@@ -52,13 +53,17 @@ public class MortiseAutoConfiguration {
         apply(properties.ttl(), builder::ttl);
         apply(properties.requestTimeout(), builder::requestTimeout);
         apply(properties.clusterId(), builder::clusterId);
-        apply(properties.caFile(), file -> builder.caFile(Path.of(file)));
-        if (ObjectUtils.isEmpty(properties.certFile()) != ObjectUtils.isEmpty(properties.keyFile())) {
+        apply(path(properties.caFile()), builder::caFile);
+        Path certFile = path(properties.certFile());
+        Path keyFile = path(properties.keyFile());
+        if ((certFile == null) != (keyFile == null)) {
             throw new IllegalArgumentException("mortise.cert-file and mortise.key-file must both be set");
         }
-        apply(properties.certFile(), file -> builder.certificate(Path.of(file), Path.of(properties.keyFile())));
-        apply(properties.authToken(), builder::token);
-        apply(properties.authTokenFile(), file -> builder.tokenFile(Path.of(file)));
+        apply(certFile, file -> builder.certificate(file, keyFile));
+        if (StringUtils.hasText(properties.authToken())) {
+            builder.token(properties.authToken());
+        }
+        apply(path(properties.authTokenFile()), builder::tokenFile);
         apply(properties.allowPlaintextToken(), builder::allowPlaintextToken);
         MortiseClient client = builder.build();
         Duration timeout = Objects.requireNonNullElse(properties.connectTimeout(), DEFAULT_CONNECT_TIMEOUT);
@@ -95,6 +100,11 @@ public class MortiseAutoConfiguration {
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         }
+    }
+
+    /** Spring keeps white space at the end of a property or variable. A blank value is not set. */
+    private static Path path(String value) {
+        return StringUtils.hasText(value) ? Path.of(value.strip()) : null;
     }
 
     private static <T> void apply(T value, Consumer<T> setter) {

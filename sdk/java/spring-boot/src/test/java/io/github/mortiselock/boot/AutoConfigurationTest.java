@@ -16,6 +16,8 @@ import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.SocketTimeoutException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Map;
@@ -27,6 +29,7 @@ import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
@@ -168,6 +171,22 @@ class AutoConfigurationTest {
         Map<String, Object> variables = Map.of("MORTISE_ENDPOINTS", "gateway:7420");
         environment.getPropertySources().replace(name, new SystemEnvironmentPropertySource(name, variables));
         application().environment(environment).run().close();
+    }
+
+    @Test
+    void variablesAreTrimmed(@TempDir Path dir) throws Exception {
+        StandardEnvironment environment = new StandardEnvironment();
+        String name = StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME;
+        Map<String, Object> variables = Map.of(
+                "MORTISE_HTTP_ENDPOINTS", Servers.ENDPOINT + ",\r",
+                "MORTISE_AUTH_TOKEN_FILE", Files.writeString(dir.resolve("token"), "token") + "\r",
+                "MORTISE_CA_FILE", "\r",
+                "MORTISE_KEY_FILE", " ",
+                "MORTISE_ALLOW_PLAINTEXT_TOKEN", "Yes\r");
+        environment.getPropertySources().replace(name, new SystemEnvironmentPropertySource(name, variables));
+        try (var context = application().environment(environment).run()) {
+            assertTrue(context.getBean(MortiseClient.class).lock(servers.prefix + "a").release());
+        }
     }
 
     private static String health(ConfigurableApplicationContext context) {
