@@ -85,7 +85,7 @@ func checkPolicy(doc *placementv1.Policy) error {
 }
 
 func checkQuotas(quotas *placementv1.Quotas) error {
-	if err := quota.Validate(quotas); err != nil {
+	if err := quota.Validate(quotas, quota.CapacityV1); err != nil {
 		return ruleErrorf("quotas", "must be valid: %v", err)
 	}
 	return nil

@@ -40,8 +40,18 @@ const (
 	DefaultNameBurst = 10_000
 	// MaxRate is the largest configurable rate.
 	MaxRate = 10_000_000
-	// Every acquire is matched against all name and prefix quotas, whereas a client is looked up.
-	maxClientQuotas, maxLockQuotas = 1024, 256
+)
+
+// Capacity bounds the number of quotas.
+type Capacity struct {
+	// Clients bounds the scope Client. Locks bounds each of the scopes Name and Prefix.
+	Clients, Locks int
+}
+
+// The capacities of the cluster versions. Replay validates quotas, so a version's capacity must never change.
+var (
+	CapacityV1 = Capacity{Clients: 1024, Locks: 256}
+	CapacityV2 = Capacity{Clients: 8192, Locks: 8192}
 )
 
 // Limits are the limits in effect for one subject. Zero means unlimited. Burst is positive if Rate is.
@@ -66,12 +76,12 @@ func limitsOf(q *placementv1.Quota) Limits {
 func (l Limits) countsLocks() bool { return l.Holds > 0 || l.Waiters > 0 }
 
 // Validate returns an error that describes the first invalid quota. quotas may be nil.
-func Validate(quotas *placementv1.Quotas) error {
+func Validate(quotas *placementv1.Quotas, capacity Capacity) error {
 	seen, perScope := map[Subject]bool{}, map[Scope]int{}
 	for _, q := range quotas.GetQuotas() {
-		s, limit := Subject{q.Scope, q.Pattern}, maxLockQuotas
+		s, limit := Subject{q.Scope, q.Pattern}, capacity.Locks
 		if q.Scope == Client {
-			limit = maxClientQuotas
+			limit = capacity.Clients
 		}
 		perScope[q.Scope]++
 		var rule string

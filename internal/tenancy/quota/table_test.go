@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -62,8 +63,33 @@ func TestValidate(t *testing.T) {
 		"PREFIX a/ sessions:5":     "only per client",
 		"CLIENT a* max_ttl_ms:999": "at least 1s",
 	} {
-		if err := Validate(parse(t, "CLIENT taken rate:1", line)); err == nil || !strings.Contains(err.Error(), want) {
+		err := Validate(parse(t, "CLIENT taken rate:1", line), CapacityV1)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", line, err, want)
+		}
+	}
+}
+
+func TestCapacity(t *testing.T) {
+	for _, c := range []struct {
+		capacity Capacity
+		scope    Scope
+		limit    int
+	}{
+		{CapacityV1, Client, 1024}, {CapacityV1, Name, 256}, {CapacityV1, Prefix, 256},
+		{CapacityV2, Client, 8192}, {CapacityV2, Name, 8192}, {CapacityV2, Prefix, 8192},
+	} {
+		var list []*placementv1.Quota
+		for i := range c.limit + 1 {
+			list = append(list, &placementv1.Quota{Scope: c.scope, Pattern: fmt.Sprint(i)})
+		}
+		if err := Validate(&placementv1.Quotas{Quotas: list[:c.limit]}, c.capacity); err != nil {
+			t.Errorf("%+v: %v", c, err)
+		}
+		want := fmt.Sprintf(`%s quota "%d": there must be at most %[2]d quotas of this scope`,
+			ScopeName(c.scope), c.limit)
+		if err := Validate(&placementv1.Quotas{Quotas: list}, c.capacity); fmt.Sprint(err) != want {
+			t.Errorf("%+v: got %v, want %s", c, err, want)
 		}
 	}
 }

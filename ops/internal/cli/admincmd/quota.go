@@ -188,7 +188,7 @@ func editQuota(quotas []*placementv1.Quota, key, limits *placementv1.Quota) (*pl
 		edited.Quotas = append(edited.Quotas, next)
 	}
 	slices.SortFunc(edited.Quotas, quota.Compare)
-	if err := quota.Validate(edited); err != nil {
+	if err := quota.Validate(edited, quota.CapacityV2); err != nil {
 		return nil, cli.Usagef("mortise help quota", "%v", err)
 	}
 	return edited, nil
