@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
@@ -27,8 +28,9 @@ type fastTable struct {
 	*env
 	external map[uint64]*fastOp // by FastCall.ID
 	lastID   uint64
-	// placement is the newest placement map, or nil. It has the strict-only patterns.
-	placement *placementv1.Map
+	// placement is the newest placement map, or nil. strictOnly indexes its strict-only patterns.
+	placement  *placementv1.Map
+	strictOnly strictonly.Index
 }
 
 // fastOp is a fast operation in progress. It runs to completion even if its client has disconnected.
@@ -101,8 +103,12 @@ func (t *fastTable) reject(verb fast.Verb, f *lockv1.Failure, done fastCallback)
 }
 
 func (t *fastTable) updateMap(m *placementv1.Map) {
-	if m.GetGeneration() > t.placement.GetGeneration() {
-		t.placement = m
+	if m.GetGeneration() <= t.placement.GetGeneration() {
+		return
+	}
+	t.placement = m
+	if patterns := m.Settings.GetStrictOnly().GetPatterns(); !slices.Equal(patterns, t.strictOnly.Patterns()) {
+		t.strictOnly = strictonly.NewIndex(patterns)
 	}
 }
 
@@ -115,7 +121,7 @@ func (t *fastTable) checkStrictOnly(op fast.Op) *lockv1.Failure {
 	case t.placement == nil:
 		return route.NoMap()
 	}
-	return strictonly.Check(t.placement.Settings.GetStrictOnly().GetPatterns(), op.Name)
+	return t.strictOnly.Check(op.Name)
 }
 
 // listStrictOnly fails without a map, because a client would take an empty list as permission for every name.

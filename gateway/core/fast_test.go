@@ -5,6 +5,7 @@ import (
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -33,6 +34,24 @@ func TestFastOpValidation(t *testing.T) {
 	}
 	if f := w.call(t, 1, &lockv1.DescribeRequest{Name: "x", Tier: 3}).Failure; f.GetDetail().GetField() != "tier" {
 		t.Errorf("unknown tier: %v", f)
+	}
+}
+
+func TestStrictOnlyFollowsTheMap(t *testing.T) {
+	w, _ := newCluster(1)
+	c := w.open(1)
+	for _, step := range []struct {
+		patterns []string
+		want     string
+	}{
+		{[]string{"ledger/*"}, reason.StrictOnly}, {[]string{"ledger/*"}, reason.StrictOnly}, {[]string{"pay/*"}, ""},
+		{[]string{"pay/*", "*/1"}, reason.StrictOnly}, {nil, ""},
+	} {
+		w.nextMap().Settings = &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: step.patterns}}
+		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(1)})
+		if f := c.rejection(fastAcquire("ledger/1", 1)); reason.Of(f) != step.want {
+			t.Errorf("under %q: got %v, want the reason %q", step.patterns, f, step.want)
+		}
 	}
 }
 

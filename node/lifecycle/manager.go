@@ -13,6 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // Storage is a node's log store and snapshot directory.
@@ -45,7 +46,8 @@ type Logger interface {
 	Error(msg string, args ...any)
 }
 
-// Manager reconciles one node's replicas with the placement map. It has no state of its own.
+// Manager reconciles one node's replicas with the placement map. Its only state is a cache. Calls of Place must
+// not be concurrent.
 type Manager struct {
 	Node    uint64
 	Storage Storage
@@ -54,6 +56,10 @@ type Manager struct {
 	Limits shard.Limits
 	// InjectedMaps says that a test gives the node maps that no log has, so the meta shard need not reproduce them.
 	InjectedMaps bool
+
+	// table indexes quotas, which are those of the last map. Most maps do not change them.
+	quotas *placementv1.Quotas
+	table  *quota.Table
 }
 
 // ErrRemoved means that the placement map lists the node neither as a member nor as absent.
@@ -123,7 +129,11 @@ func (mg *Manager) destroyUnlisted(m *placementv1.Map, states []logstore.Replica
 // from its peers.
 func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placement, error) {
 	byWorker := make([]*worker.Placement, workers.Count())
-	quotas := quota.NewTable(m.GetSettings().GetQuotas())
+	quotas := m.GetSettings().GetQuotas()
+	if mg.table == nil || !proto.Equal(quotas, mg.quotas) {
+		mg.table = quota.NewTable(quotas)
+	}
+	mg.quotas = quotas
 	var drained []worker.NodeID
 	for _, n := range m.Nodes {
 		if !placement.Active(n) {
@@ -133,7 +143,7 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 	for i := range byWorker {
 		byWorker[i] = &worker.Placement{
 			Generation: m.Generation, ClusterVersion: m.ClusterVersion, TokenLead: m.TokenLead, Drained: drained,
-			Quotas: quotas,
+			Quotas: mg.table,
 		}
 	}
 	for _, s := range m.Shards {

@@ -17,15 +17,19 @@ import (
 func Check(patterns []string, name string) *lockv1.Failure {
 	for _, pattern := range patterns {
 		if Match(pattern, name) {
-			rule := fmt.Sprintf("must be strict for names that match the strict-only pattern %q", pattern)
-			return &lockv1.Failure{
-				Code:    int32(codes.FailedPrecondition),
-				Message: "tier " + rule,
-				Detail:  &lockv1.ErrorDetail{Reason: reason.StrictOnly, Field: "tier", Rule: rule},
-			}
+			return rejection(pattern)
 		}
 	}
 	return nil
+}
+
+func rejection(pattern string) *lockv1.Failure {
+	rule := fmt.Sprintf("must be strict for names that match the strict-only pattern %q", pattern)
+	return &lockv1.Failure{
+		Code:    int32(codes.FailedPrecondition),
+		Message: "tier " + rule,
+		Detail:  &lockv1.ErrorDetail{Reason: reason.StrictOnly, Field: "tier", Rule: rule},
+	}
 }
 
 // Match reports whether pattern matches name. It does not backtrack or allocate.

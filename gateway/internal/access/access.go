@@ -40,7 +40,7 @@ type Guard struct {
 // New returns a Guard, which fails closed until the first call of Update (A1). It returns an error if a superuser is
 // malformed.
 func New(cfg Config) (*Guard, error) {
-	first := &snapshot{policy: new(policy.Policy), enforced: len(cfg.Superusers) > 0}
+	first := &policyState{policy: new(policy.Policy), enforced: len(cfg.Superusers) > 0}
 	first.replaced, first.replace = context.WithCancel(context.Background())
 	var err error
 	first.superusers, err = policy.Superusers(cfg.Superusers)
@@ -48,15 +48,17 @@ func New(cfg Config) (*Guard, error) {
 		return nil, err
 	}
 	g := &Guard{cfg: cfg, audit: newAuditor(cfg.Logger, cfg.Registry)}
-	g.current.Store(first)
+	g.current.Store(first.advance(nil))
 	return g, nil
 }
 
-// Update installs the policy of the given settings, which may be nil, and checks all open streams against it. Calls
-// must not be concurrent.
+// Update installs the given settings, which may be nil. If their policy differs, which includes its deny list, Update
+// forgets all verified JWTs and checks all open streams again. Calls must not be concurrent.
 func (g *Guard) Update(settings *placementv1.Settings) {
 	old := g.current.Load()
-	if old.known && proto.Equal(old.settings, settings) {
+	defer old.supersede()
+	if old.known && proto.Equal(old.settings.GetPolicy(), settings.GetPolicy()) {
+		g.current.Store(old.advance(settings))
 		return
 	}
 	next, err := old.successor(settings, len(g.cfg.Superusers) > 0)
@@ -65,10 +67,8 @@ func (g *Guard) Update(settings *placementv1.Settings) {
 	}
 	g.current.Store(next)
 	old.replace()
-	if !old.known || !proto.Equal(old.settings.GetPolicy(), settings.GetPolicy()) {
-		g.cfg.Logger.Info("access policy loaded", "access_control", next.enforced,
-			"identities", len(next.policy.Identities()), "settings_version", settings.GetVersion())
-	}
+	g.cfg.Logger.Info("access policy loaded", "access_control", next.enforced,
+		"identities", len(next.policy.Identities()), "settings_version", settings.GetVersion())
 }
 
 // HasSettings reports whether Update has been called.
@@ -84,7 +84,7 @@ func (g *Guard) awaitSettings(ctx context.Context, version uint64) *snapshot {
 			return s
 		}
 		select {
-		case <-s.replaced.Done():
+		case <-s.superseded.Done():
 		case <-ctx.Done():
 			return s
 		}

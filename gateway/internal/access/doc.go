@@ -1,7 +1,7 @@
 // Package access authenticates, authorizes and audits client requests. Package gateway/internal/policy applies these
 // checks to every call. docs/operate/access.md describes the behaviour for users.
 //
-//   - snapshot.go, authenticate.go: one version of the policy, and how a credential is resolved to an identity.
+//   - snapshot.go, authenticate.go: one version of the settings, and how a credential is resolved to an identity.
 //   - rules.go: the verb that each method requires.
 //   - calls.go, redact.go: the calls that need more than the check of a verb, and the filtering of responses.
 //   - pass.go: the checks of one request or stream, for as long as the request or stream lasts.

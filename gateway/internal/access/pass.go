@@ -34,10 +34,10 @@ type Pass struct {
 	unschedule func() // cancels the next check of Watch; nil if none was scheduled
 }
 
-// authentication is a principal, and the snapshot under which its credential was verified.
+// authentication is a principal, and the policy under which its credential was verified.
 type authentication struct {
 	principal
-	snapshot      *snapshot
+	state         *policyState
 	authorization string // as in api.Credential; a Refresher can replace the caller's
 }
 
@@ -63,7 +63,7 @@ func (p *Pass) authenticate(ctx context.Context, s *snapshot, authorization stri
 	if err != nil {
 		return nil, p.guard.audit.denied(p.caller, principal, p.method.Name(), nil, err)
 	}
-	return &authentication{principal, s, authorization}, nil
+	return &authentication{principal, s.policyState, authorization}, nil
 }
 
 // Caller returns the caller with its identity, and without its credential.
@@ -78,7 +78,7 @@ func (p *Pass) Check(method api.Method, req proto.Message, session *core.Identit
 }
 
 func (p *Pass) check(a *authentication, method api.Method, req proto.Message, session *core.Identity) *lockv1.Failure {
-	if !a.snapshot.enforced {
+	if !a.state.enforced {
 		return nil
 	}
 	var f *lockv1.Failure
@@ -98,7 +98,7 @@ func (p *Pass) check(a *authentication, method api.Method, req proto.Message, se
 // It can block like Admit.
 func (p *Pass) CheckAgain(ctx context.Context, method api.Method, req proto.Message) *lockv1.Failure {
 	a := p.latest.Load()
-	if current := p.guard.current.Load(); current != a.snapshot {
+	if current := p.guard.current.Load(); current.policyState != a.state {
 		var err error
 		if a, err = p.authenticate(connlimit.SkipTurns(ctx), current, a.authorization); err != nil {
 			return lockv1.FailureOf(err)
@@ -118,7 +118,7 @@ func (p *Pass) Blocks(method api.Method, req proto.Message) bool {
 		}
 	}
 	r := methodRules[method]
-	return r.audited || r.handler != nil && p.latest.Load().snapshot.enforced
+	return r.audited || r.handler != nil && p.latest.Load().state.enforced
 }
 
 // Backend executes a permitted call.
@@ -128,8 +128,8 @@ type Backend func(context.Context, api.Method, proto.Message) (proto.Message, er
 // method requires.
 func (p *Pass) Serve(ctx context.Context, method api.Method, req proto.Message, next Backend) (proto.Message, error) {
 	a := p.latest.Load()
-	c := call{principal: a.principal, guard: p.guard, snapshot: a.snapshot, caller: p.caller, method: method, req: req,
-		next: next}
+	c := call{principal: a.principal, guard: p.guard, snapshot: a.state.newest.Load(), caller: p.caller, method: method,
+		req: req, next: next}
 	return c.serve(ctx, methodRules[method])
 }
 
@@ -165,7 +165,7 @@ func (p *Pass) schedule() {
 		p.unschedule()
 	}
 	a := p.latest.Load()
-	due, stopTimer := a.snapshot.replaced, func() {}
+	due, stopTimer := a.state.replaced, func() {}
 	if p.untilExpiry && !a.recheckAt.IsZero() {
 		due, stopTimer = context.WithDeadline(due, a.recheckAt)
 	}
@@ -185,7 +185,7 @@ func (p *Pass) schedule() {
 // Refresh verifies the credential at once if the policy has changed, so that no call after a change passes under the
 // old policy. It returns the reason if the caller is no longer admitted. It can block like Admit.
 func (p *Pass) Refresh(ctx context.Context) error {
-	if p.latest.Load().snapshot == p.guard.current.Load() {
+	if p.latest.Load().state == p.guard.current.Load().policyState {
 		return nil
 	}
 	return p.verify(ctx)

@@ -85,7 +85,8 @@ func (r *Refresher) Present(authorization string) {
 			return
 		}
 		// A verification under a replaced policy is discarded, and the client is asked again.
-		if old := p.latest.Load(); a.snapshot == p.guard.current.Load() && p.latest.CompareAndSwap(old, a) {
+		old := p.latest.Load()
+		if a.state == p.guard.current.Load().policyState && p.latest.CompareAndSwap(old, a) {
 			p.schedule()
 			r.schedule()
 		}

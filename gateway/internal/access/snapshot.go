@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	"github.com/mortise-lock/mortise/gateway/internal/jwtauth"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -10,22 +11,40 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// snapshot is the access configuration under one version of the cluster's settings. Only the fields under mu are
-// mutable.
+// snapshot is the access configuration under one version of the cluster's settings. It is immutable.
 type snapshot struct {
-	known      bool // a node has supplied the settings
-	enforced   bool // there is a policy or a superuser
-	settings   *placementv1.Settings
+	*policyState
+	settings *placementv1.Settings
+	// superseded ends when a newer snapshot has been installed.
+	superseded context.Context
+	supersede  context.CancelFunc
+}
+
+// policyState is what consecutive snapshots with equal policies share. Only newest and the fields under mu are mutable.
+type policyState struct {
+	known      bool           // a node has supplied the settings
+	enforced   bool           // there is a policy or a superuser
 	policy     *policy.Policy // empty if the settings have none, or an invalid one
 	superusers *policy.Policy
 	issuers    jwtauth.Verifier
-	// replaced ends when a newer snapshot has been installed.
+	// replaced ends when another policy has been installed.
 	replaced context.Context
 	replace  context.CancelFunc
+	// newest is the last snapshot with this policy. A Pass has no snapshot of its own, or streams would keep many
+	// versions of the settings in memory.
+	newest atomic.Pointer[snapshot]
 
 	mu       sync.Mutex
 	jwts     map[policy.Hash]principal
 	limiters map[string]*rate.Limiter // by identity
+}
+
+// advance returns the snapshot for settings that have the policy of p, and makes it the newest.
+func (p *policyState) advance(settings *placementv1.Settings) *snapshot {
+	s := &snapshot{policyState: p, settings: settings}
+	s.superseded, s.supersede = context.WithCancel(context.Background())
+	p.newest.Store(s)
+	return s
 }
 
 // An identity whose verb covers only some names may make tenantAdminRate forced releases and PlacementService calls per
@@ -44,20 +63,20 @@ func (s *snapshot) tenantLimiter(id *policy.Identity) *rate.Limiter {
 	return s.limiters[id.Name]
 }
 
-// successor returns the snapshot for other settings. If their policy is invalid, it has no identities.
+// successor returns a snapshot with a new policyState. If the policy of settings is invalid, it has no identities.
 func (s *snapshot) successor(settings *placementv1.Settings, hasSuperusers bool) (*snapshot, error) {
 	doc := settings.GetPolicy()
-	next := &snapshot{
-		known: true, enforced: doc != nil || hasSuperusers, settings: settings, policy: new(policy.Policy),
+	next := &policyState{
+		known: true, enforced: doc != nil || hasSuperusers, policy: new(policy.Policy),
 		superusers: s.superusers, limiters: map[string]*rate.Limiter{},
 	}
 	next.replaced, next.replace = context.WithCancel(context.Background())
 	if doc == nil {
-		return next, nil
+		return next.advance(settings), nil
 	}
 	compiled, err := policy.Compile(doc)
 	if err == nil {
 		next.policy, next.issuers = compiled, s.issuers.With(doc.Issuers)
 	}
-	return next, err
+	return next.advance(settings), err
 }

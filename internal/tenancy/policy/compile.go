@@ -43,7 +43,7 @@ func Compile(doc *placementv1.Policy) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Policy{revoked: revoked, tokens: map[Hash]staticToken{}}
+	p := &Policy{revoked: revoked, byName: map[string]*Identity{}, tokens: map[Hash]staticToken{}}
 	owners := map[shard.Owner]string{shard.OwnerOf(SuperuserName): SuperuserName}
 	for i, entry := range doc.Identities {
 		id := &Identity{Name: entry.Name, Owner: shard.OwnerOf(entry.Name)}
@@ -54,11 +54,12 @@ func Compile(doc *placementv1.Policy) (*Policy, error) {
 			return nil, fmt.Errorf("identities[%d].name must be unique and not reserved; %q conflicts with %q",
 				i, id.Name, other)
 		}
-		owners[id.Owner], p.identities = id.Name, append(p.identities, id)
+		owners[id.Owner], p.byName[id.Name], p.identities = id.Name, id, append(p.identities, id)
 		if err := cmp.Or(p.addCredentials(id, entry, doc.Issuers), id.addGrants(entry)); err != nil {
 			return nil, fmt.Errorf("identities[%s].%w", id.Name, err)
 		}
 	}
+	p.indexes = indexPatterns(p.matches)
 	return p, nil
 }
 
@@ -74,7 +75,9 @@ func Superusers(credentials []string) (*Policy, error) {
 		}
 	}
 	p := &Policy{tokens: map[Hash]staticToken{}}
-	return p, p.addCredentials(Unrestricted(SuperuserName), entry, nil)
+	err := p.addCredentials(Unrestricted(SuperuserName), entry, nil)
+	p.indexes = indexPatterns(p.matches)
+	return p, err
 }
 
 func checkName(name string) error {
@@ -119,7 +122,7 @@ func (p *Policy) addCredentials(id *Identity, entry *placementv1.Identity, issue
 		if literal == "" || strings.ContainsAny(literal, "* \t\n") || wildcard && authority == "" {
 			return fmt.Errorf("certificates[%d] must be a URI, DNS or email SAN, or a URI that ends in /*", i)
 		}
-		p.certificates = append(p.certificates, match{identity: id, pattern: san})
+		p.matches = append(p.matches, match{identity: id, pattern: san})
 	}
 	for i, t := range entry.Tokens {
 		if err := p.addToken(id, t); err != nil {
@@ -133,7 +136,7 @@ func (p *Policy) addCredentials(id *Identity, entry *placementv1.Identity, issue
 		if c.Value == "" || strings.Contains(strings.TrimSuffix(c.Value, "*"), "*") {
 			return fmt.Errorf("oidc[%d].value must be set, and may have * only at its end", i)
 		}
-		p.claims = append(p.claims, match{id, c.Issuer, cmp.Or(c.Claim, "sub"), c.Value})
+		p.matches = append(p.matches, match{id, claimSource(c), c.Value})
 	}
 	if entry.Anonymous {
 		if p.anonymous != nil {

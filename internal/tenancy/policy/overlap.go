@@ -11,17 +11,17 @@ import (
 
 // assignment is one SAN or claim pattern of an identity.
 type assignment struct {
-	issuer, claim     string // empty for a SAN
+	source
 	pattern, identity string
 }
 
 func assignmentsOf(doc *placementv1.Policy) (list []assignment) {
 	for _, id := range doc.GetIdentities() {
 		for _, san := range id.GetCertificates() {
-			list = append(list, assignment{"", "", san, id.Name})
+			list = append(list, assignment{source{}, san, id.Name})
 		}
 		for _, c := range id.GetOidc() {
-			list = append(list, assignment{c.GetIssuer(), cmp.Or(c.GetClaim(), "sub"), c.GetValue(), id.Name})
+			list = append(list, assignment{claimSource(c), c.GetValue(), id.Name})
 		}
 	}
 	return list
@@ -32,7 +32,7 @@ func (a assignment) literal() string { return strings.TrimSuffix(a.pattern, "*")
 
 // matchesLiteralOf reports whether a matches the literal of b. Two patterns overlap if and only if either does.
 func (a assignment) matchesLiteralOf(b assignment) bool {
-	return a.issuer == b.issuer && a.claim == b.claim &&
+	return a.source == b.source &&
 		(a.pattern == b.literal() || a.pattern != a.literal() && strings.HasPrefix(b.literal(), a.literal()))
 }
 
@@ -42,7 +42,7 @@ func compareLiterals(a, b assignment) int {
 }
 
 func (a assignment) String() string {
-	if a.claim == "" {
+	if a.source == (source{}) {
 		return fmt.Sprintf("certificate %.200q of identity %s", a.pattern, a.identity)
 	}
 	return fmt.Sprintf("oidc %s %.80s %.200q of identity %s", a.issuer, a.claim, a.pattern, a.identity)

@@ -15,12 +15,13 @@ import (
 
 // Policy is a validated policy document. It is immutable. The zero value has no identities.
 type Policy struct {
-	revoked      *Revocations // nil for none
-	identities   []*Identity
-	tokens       map[Hash]staticToken
-	certificates []match // in document order
-	claims       []match // in document order
-	anonymous    *Identity
+	revoked    *Revocations // nil for none
+	identities []*Identity
+	byName     map[string]*Identity
+	tokens     map[Hash]staticToken
+	matches    []match                  // in document order
+	indexes    map[source]*patternIndex // of matches
+	anonymous  *Identity
 }
 
 type staticToken struct {
@@ -28,41 +29,11 @@ type staticToken struct {
 	expires  time.Time
 }
 
-// match assigns an identity to the certificates or JWTs with a matching name or claim.
-type match struct {
-	identity      *Identity
-	issuer, claim string
-	pattern       string
-}
-
-func (m *match) matches(value string) bool {
-	if prefix, wildcard := strings.CutSuffix(m.pattern, "*"); wildcard {
-		return strings.HasPrefix(value, prefix)
-	}
-	return value == m.pattern
-}
-
-func (m *match) matchesClaims(issuer string, claims map[string]any) bool {
-	values, isList := claims[m.claim].([]any)
-	if !isList {
-		values = []any{claims[m.claim]}
-	}
-	return m.issuer == issuer && slices.ContainsFunc(values, func(v any) bool {
-		s, ok := v.(string)
-		return ok && m.matches(s)
-	})
-}
-
 // Identities returns the identities in document order. The caller must not modify the slice.
 func (p *Policy) Identities() []*Identity { return p.identities }
 
 // ByName returns the named identity, or nil.
-func (p *Policy) ByName(name string) *Identity {
-	if i := slices.IndexFunc(p.identities, func(id *Identity) bool { return id.Name == name }); i >= 0 {
-		return p.identities[i]
-	}
-	return nil
-}
+func (p *Policy) ByName(name string) *Identity { return p.byName[name] }
 
 // Anonymous returns the identity of clients without a credential, or nil.
 func (p *Policy) Anonymous() *Identity { return p.anonymous }
@@ -71,29 +42,6 @@ func (p *Policy) Anonymous() *Identity { return p.anonymous }
 func (p *Policy) ByToken(hash Hash) (*Identity, time.Time) {
 	t := p.tokens[hash]
 	return t.identity, t.expires
-}
-
-// ByCertificate returns the first identity that matches one of a verified certificate's SANs, and that SAN. It returns
-// nil if there is none.
-func (p *Policy) ByCertificate(sans []string) (*Identity, string) {
-	for i := range p.certificates {
-		if j := slices.IndexFunc(sans, p.certificates[i].matches); j >= 0 {
-			return p.certificates[i].identity, sans[j]
-		}
-	}
-	return nil, ""
-}
-
-// ByClaims returns the first identity that matches a verified JWT of the named issuer, or nil. claims is the decoded
-// JSON payload. The email claim counts only if email_verified is true, because some issuers let users choose it.
-func (p *Policy) ByClaims(issuer string, claims map[string]any) *Identity {
-	for i := range p.claims {
-		m := &p.claims[i]
-		if (m.claim != "email" || claims["email_verified"] == true) && m.matchesClaims(issuer, claims) {
-			return m.identity
-		}
-	}
-	return nil
 }
 
 // Hash is the SHA-256 hash of a bearer token or a public key. Tokens are random, so they need no salt or slow hash.

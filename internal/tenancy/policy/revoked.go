@@ -35,6 +35,7 @@ func CompileRevocations(doc *placementv1.Policy) (*Revocations, error) {
 	if err := r.listed.addCredentials(&Identity{Name: "revoked"}, entry, doc.GetIssuers()); err != nil {
 		return nil, fmt.Errorf("revoked.%w", err)
 	}
+	r.listed.indexes = indexPatterns(r.listed.matches)
 	return r, nil
 }
 
@@ -64,7 +65,7 @@ func (r *Revocations) Token(hash Hash) bool { return r.listed.tokens[hash].ident
 // Claims reports whether a verified JWT of the named issuer is revoked. Unlike in Policy.ByClaims, an unverified email
 // address counts.
 func (r *Revocations) Claims(issuer string, claims map[string]any) bool {
-	return slices.ContainsFunc(r.listed.claims, func(m match) bool { return m.matchesClaims(issuer, claims) })
+	return r.listed.byClaims(issuer, claims, true) != nil
 }
 
 // RemainingSuperusers returns the credentials that lose a verb in the change from previous to next, but keep it because
@@ -76,7 +77,10 @@ func RemainingSuperusers(superusers, previous, next *Policy) (credentials []stri
 		}
 	}
 	// Either list may have a wildcard that covers an entry of the other.
-	for _, m := range slices.Concat(superusers.certificates, previous.certificates) {
+	for _, m := range slices.Concat(superusers.matches, previous.matches) {
+		if m.source != (source{}) {
+			continue
+		}
 		sans := []string{m.pattern}
 		superuser, _ := superusers.ByCertificate(sans)
 		before, _ := previous.ByCertificate(sans)

@@ -57,6 +57,7 @@ type Meter struct {
 	clients  trafficCounter
 	prefixes trafficCounter
 	matched  []*account // scratch
+	scratch  []string   // of prefixesOf
 	// reportedAt is the time of the latest Report.
 	reportedAt time.Duration
 }
@@ -87,8 +88,8 @@ func (m *Meter) SetTable(t *Table) {
 		a.limits, a.used = l, true
 		return l == Limits{}
 	})
-	for _, r := range t.prefixes {
-		m.account(Subject{Prefix, r.prefix})
+	for _, prefix := range t.prefixes.sorted {
+		m.account(Subject{Prefix, prefix})
 	}
 }
 
@@ -112,12 +113,16 @@ func (m *Meter) match(client, name string) []*account {
 	if a := m.account(Subject{Client, client}); a != nil {
 		m.matched = append(m.matched, a)
 	}
-	for i := range m.table.prefixes {
-		if prefix := m.table.prefixes[i].prefix; strings.HasPrefix(name, prefix) {
-			m.matched = append(m.matched, m.account(Subject{Prefix, prefix}))
-		}
+	for _, prefix := range m.prefixesOf(name) {
+		m.matched = append(m.matched, m.account(Subject{Prefix, prefix}))
 	}
 	return m.matched
+}
+
+// prefixesOf returns the prefixes of name that have a limit, shortest first. The result is valid until the next call.
+func (m *Meter) prefixesOf(name string) []string {
+	m.scratch = m.table.prefixes.match(m.scratch, name)
+	return m.scratch
 }
 
 // Admit charges a request to all its quotas, or returns its rejection and charges none. counted reports whether a quota
@@ -154,8 +159,8 @@ func (m *Meter) Count(client, name string, rejected bool) {
 	}
 	first := name[:strings.IndexByte(name, '/')+1]
 	m.prefixes.add(first, rejected)
-	for i := range m.table.prefixes {
-		if prefix := m.table.prefixes[i].prefix; strings.HasPrefix(name, prefix) && prefix != first {
+	for _, prefix := range m.prefixesOf(name) {
+		if prefix != first {
 			m.prefixes.add(prefix, rejected)
 		}
 	}
@@ -199,7 +204,7 @@ func (m *Meter) Report(now time.Duration) []*nodev1.SyncUsageRequest {
 	q := &nodev1.SyncUsageRequest{
 		Gateway: m.id, IntervalUs: interval, Traffic: append(m.clients.take(Client), m.prefixes.take(Prefix)...),
 	}
-	if t := m.table; len(q.Traffic)+len(t.prefixes)+len(t.clients.exact)+len(t.clients.wildcards) == 0 {
+	if t := m.table; len(q.Traffic)+len(t.prefixes.sorted)+len(t.clients.exact)+len(t.clients.wildcards.sorted) == 0 {
 		return nil
 	}
 	requests := []*nodev1.SyncUsageRequest{q}

@@ -3,6 +3,7 @@ package quota
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -118,19 +119,20 @@ func Validate(quotas *placementv1.Quotas, capacity Capacity) error {
 // Table is an immutable index of quotas.
 type Table struct {
 	clients, names patterns
-	prefixes       []rule // sorted
+	prefixes       rules // of the prefixes that have a limit
 	counted        []string
 }
 
-type rule struct {
-	prefix string
-	limits Limits
+// rules are the limits of prefixes.
+type rules struct {
+	sorted []string
+	limits []Limits // parallel to sorted
 }
 
 // patterns holds the quotas of one scope, with inheritance resolved.
 type patterns struct {
 	exact     map[string]Limits
-	wildcards []rule // most specific first
+	wildcards rules // by the pattern without its *
 }
 
 // NewTable indexes valid quotas, which may be nil, together with the default for names.
@@ -143,7 +145,7 @@ func NewTable(quotas *placementv1.Quotas) *Table {
 		}
 		t.counted = append(t.counted, q.Pattern)
 		if l := limitsOf(q); l != (Limits{}) {
-			t.prefixes = append(t.prefixes, rule{q.Pattern, l})
+			t.prefixes.sorted, t.prefixes.limits = append(t.prefixes.sorted, q.Pattern), append(t.prefixes.limits, l)
 		}
 	}
 	return t
@@ -180,43 +182,50 @@ func Compare(a, b *placementv1.Quota) int {
 }
 
 func newPatterns(all []*placementv1.Quota, scope Scope) patterns {
-	var exact, wildcards []*placementv1.Quota
+	var exact []*placementv1.Quota
+	wildcards := map[string]*placementv1.Quota{}
 	for _, q := range all {
-		if q.Scope == scope && strings.HasSuffix(q.Pattern, "*") {
-			wildcards = append(wildcards, q)
+		if prefix, wildcard := strings.CutSuffix(q.Pattern, "*"); q.Scope == scope && wildcard {
+			wildcards[prefix] = q
 		} else if q.Scope == scope {
 			exact = append(exact, q)
 		}
 	}
-	slices.SortStableFunc(wildcards, func(a, b *placementv1.Quota) int { return len(a.Pattern) - len(b.Pattern) })
-	resolve := func(name string, own ...*placementv1.Quota) Limits {
+	p := patterns{exact: map[string]Limits{}, wildcards: rules{sorted: slices.Sorted(maps.Keys(wildcards))}}
+	inherited := func(name string) *placementv1.Quota {
 		merged := new(placementv1.Quota)
-		for _, q := range slices.Concat(wildcards, own) {
-			if strings.HasPrefix(name, strings.TrimSuffix(q.Pattern, "*")) {
-				inherit(merged, q)
-			}
+		for _, prefix := range p.wildcards.match(nil, name) {
+			inherit(merged, wildcards[prefix])
 		}
-		return limitsOf(merged)
+		return merged
 	}
-	p := patterns{exact: map[string]Limits{}}
 	for _, q := range exact {
-		p.exact[q.Pattern] = resolve(q.Pattern, q)
+		merged := inherited(q.Pattern)
+		inherit(merged, q)
+		p.exact[q.Pattern] = limitsOf(merged)
 	}
-	for _, q := range slices.Backward(wildcards) {
-		prefix := strings.TrimSuffix(q.Pattern, "*")
-		p.wildcards = append(p.wildcards, rule{prefix, resolve(prefix)})
+	for _, prefix := range p.wildcards.sorted {
+		p.wildcards.limits = append(p.wildcards.limits, limitsOf(inherited(prefix)))
 	}
 	return p
+}
+
+// match returns the prefixes of name, shortest first. It overwrites buffer, which may be nil.
+func (r *rules) match(buffer []string, name string) []string {
+	buffer = buffer[:0]
+	for i := range shard.MatchPrefixes(r.sorted, name) {
+		buffer = append(buffer, r.sorted[i])
+	}
+	slices.Reverse(buffer)
+	return buffer
 }
 
 func (p *patterns) match(name string) Limits {
 	if l, ok := p.exact[name]; ok {
 		return l
 	}
-	for i := range p.wildcards {
-		if strings.HasPrefix(name, p.wildcards[i].prefix) {
-			return p.wildcards[i].limits
-		}
+	for i := range shard.MatchPrefixes(p.wildcards.sorted, name) {
+		return p.wildcards.limits[i] // of the longest prefix
 	}
 	return Limits{}
 }
@@ -229,8 +238,8 @@ func (t *Table) Limits(s Subject) Limits {
 	case Name:
 		return t.names.match(s.Name)
 	}
-	if i := slices.IndexFunc(t.prefixes, func(r rule) bool { return r.prefix == s.Name }); i >= 0 {
-		return t.prefixes[i].limits
+	if i, found := slices.BinarySearch(t.prefixes.sorted, s.Name); found {
+		return t.prefixes.limits[i]
 	}
 	return Limits{}
 }

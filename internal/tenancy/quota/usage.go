@@ -44,8 +44,8 @@ func (t *Table) Busiest(q *placementv1.GetUsageRequest, ledgers []*nodev1.SyncUs
 		for client := range t.clients.exact {
 			row(Subject{Client, client})
 		}
-		for _, r := range t.prefixes {
-			row(Subject{Prefix, r.prefix})
+		for _, prefix := range t.prefixes.sorted {
+			row(Subject{Prefix, prefix})
 		}
 	}
 	sorted := slices.SortedFunc(maps.Values(rows), func(a, b *placementv1.Usage) int {
