@@ -48,6 +48,7 @@ type Command struct {
 	//	*Command_RemoveRegion
 	//	*Command_FinalizeUpgrade
 	//	*Command_ClearSurplus
+	//	*Command_ChangeSettings
 	Kind isCommand_Kind `protobuf_oneof:"kind"`
 	// Identifies the admin's call that proposed the command, or is 0. It is random, and equal in all attempts of the
 	// call, so the command is applied at most once.
@@ -56,7 +57,9 @@ type Command struct {
 	// request has changed its subject since, unless it would change nothing.
 	SeenGeneration uint64 `protobuf:"varint,101,opt,name=seen_generation,json=seenGeneration,proto3" json:"seen_generation,omitempty"`
 	// The random ID of the proposing process. The ID of a Segment is the sum of this and the entry's term.
-	Proposer      uint64 `protobuf:"fixed64,102,opt,name=proposer,proto3" json:"proposer,omitempty"`
+	Proposer uint64 `protobuf:"fixed64,102,opt,name=proposer,proto3" json:"proposer,omitempty"`
+	// The proposer's time, for SettingsChange.unix_ms. Set from cluster version 2.
+	UnixMs        int64 `protobuf:"varint,103,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -269,6 +272,15 @@ func (x *Command) GetClearSurplus() *ClearSurplusCommand {
 	return nil
 }
 
+func (x *Command) GetChangeSettings() *ChangeSettingsRequest {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ChangeSettings); ok {
+			return x.ChangeSettings
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetRequestId() uint64 {
 	if x != nil {
 		return x.RequestId
@@ -286,6 +298,13 @@ func (x *Command) GetSeenGeneration() uint64 {
 func (x *Command) GetProposer() uint64 {
 	if x != nil {
 		return x.Proposer
+	}
+	return 0
+}
+
+func (x *Command) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
 	}
 	return 0
 }
@@ -370,6 +389,11 @@ type Command_ClearSurplus struct {
 	ClearSurplus *ClearSurplusCommand `protobuf:"bytes,30,opt,name=clear_surplus,json=clearSurplus,proto3,oneof"`
 }
 
+type Command_ChangeSettings struct {
+	// From cluster version 2.
+	ChangeSettings *ChangeSettingsRequest `protobuf:"bytes,31,opt,name=change_settings,json=changeSettings,proto3,oneof"`
+}
+
 func (*Command_UpdateNode) isCommand_Kind() {}
 
 func (*Command_AddNode) isCommand_Kind() {}
@@ -407,6 +431,8 @@ func (*Command_RemoveRegion) isCommand_Kind() {}
 func (*Command_FinalizeUpgrade) isCommand_Kind() {}
 
 func (*Command_ClearSurplus) isCommand_Kind() {}
+
+func (*Command_ChangeSettings) isCommand_Kind() {}
 
 // UpdateNodeCommand changes a node's addresses and zone. It is idempotent.
 type UpdateNodeCommand struct {
@@ -1330,7 +1356,7 @@ var File_mortise_placement_v1_command_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xe3\f\n" +
+	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xd4\r\n" +
 	"\aCommand\x12J\n" +
 	"\vupdate_node\x18\x01 \x01(\v2'.mortise.placement.v1.UpdateNodeCommandH\x00R\n" +
 	"updateNode\x12A\n" +
@@ -1356,11 +1382,13 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x0fadd_first_shard\x18\x10 \x01(\v2*.mortise.placement.v1.AddFirstShardCommandH\x00R\raddFirstShard\x12P\n" +
 	"\rremove_region\x18\x11 \x01(\v2).mortise.placement.v1.RemoveRegionRequestH\x00R\fremoveRegion\x12Y\n" +
 	"\x10finalize_upgrade\x18\x12 \x01(\v2,.mortise.placement.v1.FinalizeUpgradeCommandH\x00R\x0ffinalizeUpgrade\x12P\n" +
-	"\rclear_surplus\x18\x1e \x01(\v2).mortise.placement.v1.ClearSurplusCommandH\x00R\fclearSurplus\x12\x1d\n" +
+	"\rclear_surplus\x18\x1e \x01(\v2).mortise.placement.v1.ClearSurplusCommandH\x00R\fclearSurplus\x12V\n" +
+	"\x0fchange_settings\x18\x1f \x01(\v2+.mortise.placement.v1.ChangeSettingsRequestH\x00R\x0echangeSettings\x12\x1d\n" +
 	"\n" +
 	"request_id\x18d \x01(\x06R\trequestId\x12'\n" +
 	"\x0fseen_generation\x18e \x01(\x04R\x0eseenGeneration\x12\x1a\n" +
-	"\bproposer\x18f \x01(\x06R\bproposerB\x06\n" +
+	"\bproposer\x18f \x01(\x06R\bproposer\x12\x17\n" +
+	"\aunix_ms\x18g \x01(\x03R\x06unixMsB\x06\n" +
 	"\x04kind\"\xef\x01\n" +
 	"\x11UpdateNodeCommand\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1d\n" +
@@ -1469,10 +1497,11 @@ var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*SetPinRequest)(nil),          // 18: mortise.placement.v1.SetPinRequest
 	(*RemovePinRequest)(nil),       // 19: mortise.placement.v1.RemovePinRequest
 	(*RemoveRegionRequest)(nil),    // 20: mortise.placement.v1.RemoveRegionRequest
-	(*Node)(nil),                   // 21: mortise.placement.v1.Node
-	(MigrationKind)(0),             // 22: mortise.placement.v1.MigrationKind
-	(*Selector)(nil),               // 23: mortise.placement.v1.Selector
-	(*PromotePinRequest)(nil),      // 24: mortise.placement.v1.PromotePinRequest
+	(*ChangeSettingsRequest)(nil),  // 21: mortise.placement.v1.ChangeSettingsRequest
+	(*Node)(nil),                   // 22: mortise.placement.v1.Node
+	(MigrationKind)(0),             // 23: mortise.placement.v1.MigrationKind
+	(*Selector)(nil),               // 24: mortise.placement.v1.Selector
+	(*PromotePinRequest)(nil),      // 25: mortise.placement.v1.PromotePinRequest
 }
 var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	1,  // 0: mortise.placement.v1.Command.update_node:type_name -> mortise.placement.v1.UpdateNodeCommand
@@ -1494,18 +1523,19 @@ var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	20, // 16: mortise.placement.v1.Command.remove_region:type_name -> mortise.placement.v1.RemoveRegionRequest
 	14, // 17: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
 	4,  // 18: mortise.placement.v1.Command.clear_surplus:type_name -> mortise.placement.v1.ClearSurplusCommand
-	21, // 19: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
-	22, // 20: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
-	23, // 21: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
-	23, // 22: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
-	10, // 23: mortise.placement.v1.RecoverShardCommand.bound:type_name -> mortise.placement.v1.TokenBound
-	24, // 24: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
-	10, // 25: mortise.placement.v1.PromotePinCommand.bound:type_name -> mortise.placement.v1.TokenBound
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	21, // 19: mortise.placement.v1.Command.change_settings:type_name -> mortise.placement.v1.ChangeSettingsRequest
+	22, // 20: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
+	23, // 21: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
+	24, // 22: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
+	24, // 23: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
+	10, // 24: mortise.placement.v1.RecoverShardCommand.bound:type_name -> mortise.placement.v1.TokenBound
+	25, // 25: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
+	10, // 26: mortise.placement.v1.PromotePinCommand.bound:type_name -> mortise.placement.v1.TokenBound
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_command_proto_init() }
@@ -1534,6 +1564,7 @@ func file_mortise_placement_v1_command_proto_init() {
 		(*Command_RemoveRegion)(nil),
 		(*Command_FinalizeUpgrade)(nil),
 		(*Command_ClearSurplus)(nil),
+		(*Command_ChangeSettings)(nil),
 	}
 	file_mortise_placement_v1_command_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}

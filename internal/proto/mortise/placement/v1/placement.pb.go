@@ -23,6 +23,91 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// SettingKind says what the name of a SettingKey is, and which value its Setting has.
+type SettingKind int32
+
+const (
+	SettingKind_SETTING_KIND_UNSPECIFIED SettingKind = 0
+	// The name of a team, an issuer or an identity.
+	SettingKind_SETTING_KIND_TEAM     SettingKind = 1
+	SettingKind_SETTING_KIND_ISSUER   SettingKind = 2
+	SettingKind_SETTING_KIND_IDENTITY SettingKind = 3
+	// The pattern of a quota.
+	SettingKind_SETTING_KIND_CLIENT_QUOTA SettingKind = 4
+	SettingKind_SETTING_KIND_NAME_QUOTA   SettingKind = 5
+	SettingKind_SETTING_KIND_PREFIX_QUOTA SettingKind = 6
+	// The prefix of a pin.
+	SettingKind_SETTING_KIND_PIN SettingKind = 7
+	// An element of StrictOnly.patterns or of a list in Revoked. The value is `listed`.
+	SettingKind_SETTING_KIND_STRICT_ONLY         SettingKind = 8
+	SettingKind_SETTING_KIND_REVOKED_KEY         SettingKind = 9
+	SettingKind_SETTING_KIND_REVOKED_CERTIFICATE SettingKind = 10
+	SettingKind_SETTING_KIND_REVOKED_TOKEN       SettingKind = 11
+	// "ISSUER CLAIM=VALUE" for an element of Revoked.oidc, with % and = in CLAIM percent-encoded.
+	SettingKind_SETTING_KIND_REVOKED_CLAIM SettingKind = 12
+)
+
+// Enum value maps for SettingKind.
+var (
+	SettingKind_name = map[int32]string{
+		0:  "SETTING_KIND_UNSPECIFIED",
+		1:  "SETTING_KIND_TEAM",
+		2:  "SETTING_KIND_ISSUER",
+		3:  "SETTING_KIND_IDENTITY",
+		4:  "SETTING_KIND_CLIENT_QUOTA",
+		5:  "SETTING_KIND_NAME_QUOTA",
+		6:  "SETTING_KIND_PREFIX_QUOTA",
+		7:  "SETTING_KIND_PIN",
+		8:  "SETTING_KIND_STRICT_ONLY",
+		9:  "SETTING_KIND_REVOKED_KEY",
+		10: "SETTING_KIND_REVOKED_CERTIFICATE",
+		11: "SETTING_KIND_REVOKED_TOKEN",
+		12: "SETTING_KIND_REVOKED_CLAIM",
+	}
+	SettingKind_value = map[string]int32{
+		"SETTING_KIND_UNSPECIFIED":         0,
+		"SETTING_KIND_TEAM":                1,
+		"SETTING_KIND_ISSUER":              2,
+		"SETTING_KIND_IDENTITY":            3,
+		"SETTING_KIND_CLIENT_QUOTA":        4,
+		"SETTING_KIND_NAME_QUOTA":          5,
+		"SETTING_KIND_PREFIX_QUOTA":        6,
+		"SETTING_KIND_PIN":                 7,
+		"SETTING_KIND_STRICT_ONLY":         8,
+		"SETTING_KIND_REVOKED_KEY":         9,
+		"SETTING_KIND_REVOKED_CERTIFICATE": 10,
+		"SETTING_KIND_REVOKED_TOKEN":       11,
+		"SETTING_KIND_REVOKED_CLAIM":       12,
+	}
+)
+
+func (x SettingKind) Enum() *SettingKind {
+	p := new(SettingKind)
+	*p = x
+	return p
+}
+
+func (x SettingKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SettingKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_placement_v1_placement_proto_enumTypes[0].Descriptor()
+}
+
+func (SettingKind) Type() protoreflect.EnumType {
+	return &file_mortise_placement_v1_placement_proto_enumTypes[0]
+}
+
+func (x SettingKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SettingKind.Descriptor instead.
+func (SettingKind) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{0}
+}
+
 type NodeState int32
 
 const (
@@ -63,11 +148,11 @@ func (x NodeState) String() string {
 }
 
 func (NodeState) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[0].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[1].Descriptor()
 }
 
 func (NodeState) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[0]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[1]
 }
 
 func (x NodeState) Number() protoreflect.EnumNumber {
@@ -76,7 +161,7 @@ func (x NodeState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeState.Descriptor instead.
 func (NodeState) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{0}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
 }
 
 type OperatorKind int32
@@ -118,11 +203,11 @@ func (x OperatorKind) String() string {
 }
 
 func (OperatorKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[1].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[2].Descriptor()
 }
 
 func (OperatorKind) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[1]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[2]
 }
 
 func (x OperatorKind) Number() protoreflect.EnumNumber {
@@ -131,7 +216,7 @@ func (x OperatorKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OperatorKind.Descriptor instead.
 func (OperatorKind) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
 }
 
 type MigrationKind int32
@@ -177,11 +262,11 @@ func (x MigrationKind) String() string {
 }
 
 func (MigrationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[2].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[3].Descriptor()
 }
 
 func (MigrationKind) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[2]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[3]
 }
 
 func (x MigrationKind) Number() protoreflect.EnumNumber {
@@ -190,7 +275,7 @@ func (x MigrationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationKind.Descriptor instead.
 func (MigrationKind) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
 }
 
 type HealthState int32
@@ -231,11 +316,11 @@ func (x HealthState) String() string {
 }
 
 func (HealthState) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[3].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[4].Descriptor()
 }
 
 func (HealthState) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[3]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[4]
 }
 
 func (x HealthState) Number() protoreflect.EnumNumber {
@@ -244,7 +329,7 @@ func (x HealthState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HealthState.Descriptor instead.
 func (HealthState) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
 }
 
 // ShardState values are in order of severity; the most severe one applies.
@@ -293,11 +378,11 @@ func (x ShardState) String() string {
 }
 
 func (ShardState) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[4].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[5].Descriptor()
 }
 
 func (ShardState) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[4]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[5]
 }
 
 func (x ShardState) Number() protoreflect.EnumNumber {
@@ -306,7 +391,7 @@ func (x ShardState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShardState.Descriptor instead.
 func (ShardState) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
 }
 
 type PlannedKind int32
@@ -350,11 +435,11 @@ func (x PlannedKind) String() string {
 }
 
 func (PlannedKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_placement_proto_enumTypes[5].Descriptor()
+	return file_mortise_placement_v1_placement_proto_enumTypes[6].Descriptor()
 }
 
 func (PlannedKind) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_placement_proto_enumTypes[5]
+	return &file_mortise_placement_v1_placement_proto_enumTypes[6]
 }
 
 func (x PlannedKind) Number() protoreflect.EnumNumber {
@@ -363,7 +448,7 @@ func (x PlannedKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PlannedKind.Descriptor instead.
 func (PlannedKind) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
 }
 
 // Map assigns lock names to shards and replicas to nodes. It is the state of the meta shard (shard 0). For
@@ -408,7 +493,16 @@ type Map struct {
 	AbsentNodes []*Node `protobuf:"bytes,72,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
 	// By region, the number of nodes that have recently joined or returned, and have not succeeded another node yet. The
 	// region may lose that many nodes without an admin. A region without a surplus has no entry.
-	Surplus       map[string]uint32 `protobuf:"bytes,130,rep,name=surplus,proto3" json:"surplus,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Surplus map[string]uint32 `protobuf:"bytes,130,rep,name=surplus,proto3" json:"surplus,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// Sorted by name. This field and the following fields are empty before cluster version 2. Under access control,
+	// gateways return the teams and the changes only to admins of the cluster, from GetMap.
+	Teams []*Team `protobuf:"bytes,140,rep,name=teams,proto3" json:"teams,omitempty"`
+	// Every change of a Setting after the generation changes_since, oldest first: at most 1,000 changes and 1 MiB, but
+	// always the newest change.
+	Changes      []*SettingsChange `protobuf:"bytes,141,rep,name=changes,proto3" json:"changes,omitempty"`
+	ChangesSince uint64            `protobuf:"varint,142,opt,name=changes_since,json=changesSince,proto3" json:"changes_since,omitempty"`
+	// Settings.version after the last change of an issuer, the deny list, or an identity that administers the cluster.
+	AdminsVersion uint64 `protobuf:"varint,143,opt,name=admins_version,json=adminsVersion,proto3" json:"admins_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -583,6 +677,426 @@ func (x *Map) GetSurplus() map[string]uint32 {
 	return nil
 }
 
+func (x *Map) GetTeams() []*Team {
+	if x != nil {
+		return x.Teams
+	}
+	return nil
+}
+
+func (x *Map) GetChanges() []*SettingsChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *Map) GetChangesSince() uint64 {
+	if x != nil {
+		return x.ChangesSince
+	}
+	return 0
+}
+
+func (x *Map) GetAdminsVersion() uint64 {
+	if x != nil {
+		return x.AdminsVersion
+	}
+	return 0
+}
+
+// Team names the settings that one team's file describes.
+type Team struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the format of Identity.name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The settings that the team owns, which need not exist. A setting has at most one owner, and teams and revocations
+	// have none.
+	Keys          []*SettingKey `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Team) Reset() {
+	*x = Team{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Team) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Team) ProtoMessage() {}
+
+func (x *Team) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Team.ProtoReflect.Descriptor instead.
+func (*Team) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Team) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Team) GetKeys() []*SettingKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+type SettingKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          SettingKind            `protobuf:"varint,1,opt,name=kind,proto3,enum=mortise.placement.v1.SettingKind" json:"kind,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingKey) Reset() {
+	*x = SettingKey{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingKey) ProtoMessage() {}
+
+func (x *SettingKey) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingKey.ProtoReflect.Descriptor instead.
+func (*SettingKey) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SettingKey) GetKind() SettingKind {
+	if x != nil {
+		return x.Kind
+	}
+	return SettingKind_SETTING_KIND_UNSPECIFIED
+}
+
+func (x *SettingKey) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// Setting is the unit in which admins change the policy, quotas, pins, strict-only patterns and teams.
+type Setting struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   *SettingKey            `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Unset if the setting is absent.
+	//
+	// Types that are valid to be assigned to Value:
+	//
+	//	*Setting_Team
+	//	*Setting_Issuer
+	//	*Setting_Identity
+	//	*Setting_Quota
+	//	*Setting_Pin
+	//	*Setting_Claim
+	//	*Setting_Listed
+	Value isSetting_Value `protobuf_oneof:"value"`
+	// The place of an identity in the policy: the name of the next identity, or "" for the end. If unset, an existing
+	// identity keeps its place, and a new identity is appended.
+	Before        *string `protobuf:"bytes,9,opt,name=before,proto3,oneof" json:"before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Setting) Reset() {
+	*x = Setting{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Setting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Setting) ProtoMessage() {}
+
+func (x *Setting) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Setting.ProtoReflect.Descriptor instead.
+func (*Setting) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Setting) GetKey() *SettingKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Setting) GetValue() isSetting_Value {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Setting) GetTeam() *Team {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Team); ok {
+			return x.Team
+		}
+	}
+	return nil
+}
+
+func (x *Setting) GetIssuer() *Issuer {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Issuer); ok {
+			return x.Issuer
+		}
+	}
+	return nil
+}
+
+func (x *Setting) GetIdentity() *Identity {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Identity); ok {
+			return x.Identity
+		}
+	}
+	return nil
+}
+
+func (x *Setting) GetQuota() *Quota {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Quota); ok {
+			return x.Quota
+		}
+	}
+	return nil
+}
+
+func (x *Setting) GetPin() *Pin {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Pin); ok {
+			return x.Pin
+		}
+	}
+	return nil
+}
+
+func (x *Setting) GetClaim() *ClaimMatch {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Claim); ok {
+			return x.Claim
+		}
+	}
+	return nil
+}
+
+func (x *Setting) GetListed() bool {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Listed); ok {
+			return x.Listed
+		}
+	}
+	return false
+}
+
+func (x *Setting) GetBefore() string {
+	if x != nil && x.Before != nil {
+		return *x.Before
+	}
+	return ""
+}
+
+type isSetting_Value interface {
+	isSetting_Value()
+}
+
+type Setting_Team struct {
+	Team *Team `protobuf:"bytes,2,opt,name=team,proto3,oneof"`
+}
+
+type Setting_Issuer struct {
+	Issuer *Issuer `protobuf:"bytes,3,opt,name=issuer,proto3,oneof"`
+}
+
+type Setting_Identity struct {
+	// Its field `withdrawn` is ignored.
+	Identity *Identity `protobuf:"bytes,4,opt,name=identity,proto3,oneof"`
+}
+
+type Setting_Quota struct {
+	Quota *Quota `protobuf:"bytes,5,opt,name=quota,proto3,oneof"`
+}
+
+type Setting_Pin struct {
+	// Its actor, reason and blocked_reason are ignored, and so is the region of a pin that stays automatic.
+	Pin *Pin `protobuf:"bytes,6,opt,name=pin,proto3,oneof"`
+}
+
+type Setting_Claim struct {
+	Claim *ClaimMatch `protobuf:"bytes,7,opt,name=claim,proto3,oneof"`
+}
+
+type Setting_Listed struct {
+	// Always true.
+	Listed bool `protobuf:"varint,8,opt,name=listed,proto3,oneof"`
+}
+
+func (*Setting_Team) isSetting_Value() {}
+
+func (*Setting_Issuer) isSetting_Value() {}
+
+func (*Setting_Identity) isSetting_Value() {}
+
+func (*Setting_Quota) isSetting_Value() {}
+
+func (*Setting_Pin) isSetting_Value() {}
+
+func (*Setting_Claim) isSetting_Value() {}
+
+func (*Setting_Listed) isSetting_Value() {}
+
+// SettingsChange records a command that changed settings.
+type SettingsChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The generation that the change created. It is the change's revision.
+	Generation uint64 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The proposer's time, for display only; 0 if unknown.
+	UnixMs int64  `protobuf:"varint,2,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	Actor  string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// As in Command.
+	RequestId uint64 `protobuf:"fixed64,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The change promoted a pin.
+	Promotion bool `protobuf:"varint,6,opt,name=promotion,proto3" json:"promotion,omitempty"`
+	// The previous state of each changed setting. Applying them in order undoes the change.
+	Undo          []*Setting `protobuf:"bytes,7,rep,name=undo,proto3" json:"undo,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingsChange) Reset() {
+	*x = SettingsChange{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingsChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingsChange) ProtoMessage() {}
+
+func (x *SettingsChange) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingsChange.ProtoReflect.Descriptor instead.
+func (*SettingsChange) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SettingsChange) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *SettingsChange) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *SettingsChange) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *SettingsChange) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *SettingsChange) GetRequestId() uint64 {
+	if x != nil {
+		return x.RequestId
+	}
+	return 0
+}
+
+func (x *SettingsChange) GetPromotion() bool {
+	if x != nil {
+		return x.Promotion
+	}
+	return false
+}
+
+func (x *SettingsChange) GetUndo() []*Setting {
+	if x != nil {
+		return x.Undo
+	}
+	return nil
+}
+
 // AppliedRequest records that an admin's request has changed an object of the map.
 type AppliedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -601,7 +1115,7 @@ type AppliedRequest struct {
 
 func (x *AppliedRequest) Reset() {
 	*x = AppliedRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +1127,7 @@ func (x *AppliedRequest) String() string {
 func (*AppliedRequest) ProtoMessage() {}
 
 func (x *AppliedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +1140,7 @@ func (x *AppliedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedRequest.ProtoReflect.Descriptor instead.
 func (*AppliedRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AppliedRequest) GetId() uint64 {
@@ -683,7 +1197,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +1209,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +1222,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Settings) GetVersion() uint64 {
@@ -764,7 +1278,7 @@ type Display struct {
 
 func (x *Display) Reset() {
 	*x = Display{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -776,7 +1290,7 @@ func (x *Display) String() string {
 func (*Display) ProtoMessage() {}
 
 func (x *Display) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -789,7 +1303,7 @@ func (x *Display) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Display.ProtoReflect.Descriptor instead.
 func (*Display) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Display) GetName() string {
@@ -811,7 +1325,7 @@ type StrictOnly struct {
 
 func (x *StrictOnly) Reset() {
 	*x = StrictOnly{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +1337,7 @@ func (x *StrictOnly) String() string {
 func (*StrictOnly) ProtoMessage() {}
 
 func (x *StrictOnly) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +1350,7 @@ func (x *StrictOnly) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StrictOnly.ProtoReflect.Descriptor instead.
 func (*StrictOnly) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StrictOnly) GetPatterns() []string {
@@ -874,7 +1388,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +1400,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +1413,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Node) GetId() uint64 {
@@ -998,7 +1512,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1524,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1537,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Operator) GetId() uint64 {
@@ -1120,7 +1634,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1132,7 +1646,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1145,7 +1659,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -1250,7 +1764,7 @@ type Balance struct {
 
 func (x *Balance) Reset() {
 	*x = Balance{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1776,7 @@ func (x *Balance) String() string {
 func (*Balance) ProtoMessage() {}
 
 func (x *Balance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1789,7 @@ func (x *Balance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balance.ProtoReflect.Descriptor instead.
 func (*Balance) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Balance) GetPausedBy() string {
@@ -1345,7 +1859,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1871,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1884,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -1444,7 +1958,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1456,7 +1970,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1469,7 +1983,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Assignment) GetId() uint64 {
@@ -1500,7 +2014,7 @@ type Selector struct {
 
 func (x *Selector) Reset() {
 	*x = Selector{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1512,7 +2026,7 @@ func (x *Selector) String() string {
 func (*Selector) ProtoMessage() {}
 
 func (x *Selector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1525,7 +2039,7 @@ func (x *Selector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Selector.ProtoReflect.Descriptor instead.
 func (*Selector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Selector) GetPrefix() string {
@@ -1571,7 +2085,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1583,7 +2097,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1596,7 +2110,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Replica) GetId() uint64 {
@@ -1654,7 +2168,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +2180,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +2193,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Pin) GetPrefix() string {
@@ -1763,7 +2277,7 @@ type SetPinRequest struct {
 
 func (x *SetPinRequest) Reset() {
 	*x = SetPinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +2289,7 @@ func (x *SetPinRequest) String() string {
 func (*SetPinRequest) ProtoMessage() {}
 
 func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +2302,7 @@ func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinRequest.ProtoReflect.Descriptor instead.
 func (*SetPinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetPinRequest) GetPrefix() string {
@@ -1856,7 +2370,7 @@ type Fallbacks struct {
 
 func (x *Fallbacks) Reset() {
 	*x = Fallbacks{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1868,7 +2382,7 @@ func (x *Fallbacks) String() string {
 func (*Fallbacks) ProtoMessage() {}
 
 func (x *Fallbacks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1881,7 +2395,7 @@ func (x *Fallbacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fallbacks.ProtoReflect.Descriptor instead.
 func (*Fallbacks) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Fallbacks) GetRegions() []string {
@@ -1902,7 +2416,7 @@ type SetPinResponse struct {
 
 func (x *SetPinResponse) Reset() {
 	*x = SetPinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1914,7 +2428,7 @@ func (x *SetPinResponse) String() string {
 func (*SetPinResponse) ProtoMessage() {}
 
 func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1927,7 +2441,7 @@ func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinResponse.ProtoReflect.Descriptor instead.
 func (*SetPinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetPinResponse) GetMapGeneration() uint64 {
@@ -1958,7 +2472,7 @@ type RemovePinRequest struct {
 
 func (x *RemovePinRequest) Reset() {
 	*x = RemovePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1970,7 +2484,7 @@ func (x *RemovePinRequest) String() string {
 func (*RemovePinRequest) ProtoMessage() {}
 
 func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1983,7 +2497,7 @@ func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinRequest.ProtoReflect.Descriptor instead.
 func (*RemovePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemovePinRequest) GetPrefix() string {
@@ -2024,7 +2538,7 @@ type RemovePinResponse struct {
 
 func (x *RemovePinResponse) Reset() {
 	*x = RemovePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +2550,7 @@ func (x *RemovePinResponse) String() string {
 func (*RemovePinResponse) ProtoMessage() {}
 
 func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +2563,7 @@ func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinResponse.ProtoReflect.Descriptor instead.
 func (*RemovePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemovePinResponse) GetMapGeneration() uint64 {
@@ -2082,7 +2596,7 @@ type PromotePinRequest struct {
 
 func (x *PromotePinRequest) Reset() {
 	*x = PromotePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2608,7 @@ func (x *PromotePinRequest) String() string {
 func (*PromotePinRequest) ProtoMessage() {}
 
 func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2621,7 @@ func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinRequest.ProtoReflect.Descriptor instead.
 func (*PromotePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PromotePinRequest) GetPrefix() string {
@@ -2151,7 +2665,7 @@ type PromotePinResponse struct {
 
 func (x *PromotePinResponse) Reset() {
 	*x = PromotePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2677,7 @@ func (x *PromotePinResponse) String() string {
 func (*PromotePinResponse) ProtoMessage() {}
 
 func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2690,7 @@ func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinResponse.ProtoReflect.Descriptor instead.
 func (*PromotePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PromotePinResponse) GetMapGeneration() uint64 {
@@ -2213,7 +2727,7 @@ type RemoveRegionRequest struct {
 
 func (x *RemoveRegionRequest) Reset() {
 	*x = RemoveRegionRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2739,7 @@ func (x *RemoveRegionRequest) String() string {
 func (*RemoveRegionRequest) ProtoMessage() {}
 
 func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2752,7 @@ func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRegionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveRegionRequest) GetRegion() string {
@@ -2272,7 +2786,7 @@ type RemoveRegionResponse struct {
 
 func (x *RemoveRegionResponse) Reset() {
 	*x = RemoveRegionResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2798,7 @@ func (x *RemoveRegionResponse) String() string {
 func (*RemoveRegionResponse) ProtoMessage() {}
 
 func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2811,7 @@ func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRegionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemoveRegionResponse) GetMapGeneration() uint64 {
@@ -2321,7 +2835,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2333,7 +2847,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2346,7 +2860,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FinalizeUpgradeRequest) GetVersion() uint32 {
@@ -2379,7 +2893,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2905,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2918,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FinalizeUpgradeResponse) GetMapGeneration() uint64 {
@@ -2422,7 +2936,7 @@ type ExportClusterRequest struct {
 
 func (x *ExportClusterRequest) Reset() {
 	*x = ExportClusterRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +2948,7 @@ func (x *ExportClusterRequest) String() string {
 func (*ExportClusterRequest) ProtoMessage() {}
 
 func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +2961,7 @@ func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 type ExportClusterResponse struct {
@@ -2461,7 +2975,7 @@ type ExportClusterResponse struct {
 
 func (x *ExportClusterResponse) Reset() {
 	*x = ExportClusterResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2987,7 @@ func (x *ExportClusterResponse) String() string {
 func (*ExportClusterResponse) ProtoMessage() {}
 
 func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +3000,7 @@ func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ExportClusterResponse) GetExport() *ClusterExport {
@@ -2516,13 +3030,14 @@ type ClusterExport struct {
 	NodeAddresses []string  `protobuf:"bytes,5,rep,name=node_addresses,json=nodeAddresses,proto3" json:"node_addresses,omitempty"`
 	Pins          []*Pin    `protobuf:"bytes,6,rep,name=pins,proto3" json:"pins,omitempty"`
 	Settings      *Settings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
+	Teams         []*Team   `protobuf:"bytes,8,rep,name=teams,proto3" json:"teams,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterExport) Reset() {
 	*x = ClusterExport{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +3049,7 @@ func (x *ClusterExport) String() string {
 func (*ClusterExport) ProtoMessage() {}
 
 func (x *ClusterExport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +3062,7 @@ func (x *ClusterExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterExport.ProtoReflect.Descriptor instead.
 func (*ClusterExport) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ClusterExport) GetClusterId() string {
@@ -2599,6 +3114,13 @@ func (x *ClusterExport) GetSettings() *Settings {
 	return nil
 }
 
+func (x *ClusterExport) GetTeams() []*Team {
+	if x != nil {
+		return x.Teams
+	}
+	return nil
+}
+
 // Rehoming estimates the migrations that a pin change causes.
 type Rehoming struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2619,7 +3141,7 @@ type Rehoming struct {
 
 func (x *Rehoming) Reset() {
 	*x = Rehoming{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2631,7 +3153,7 @@ func (x *Rehoming) String() string {
 func (*Rehoming) ProtoMessage() {}
 
 func (x *Rehoming) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2644,7 +3166,7 @@ func (x *Rehoming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rehoming.ProtoReflect.Descriptor instead.
 func (*Rehoming) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Rehoming) GetNames() uint64 {
@@ -2697,7 +3219,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2709,7 +3231,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2722,7 +3244,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 type ListPinsResponse struct {
@@ -2741,7 +3263,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +3275,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +3288,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinStatus {
@@ -2808,7 +3330,7 @@ type PinStatus struct {
 
 func (x *PinStatus) Reset() {
 	*x = PinStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2820,7 +3342,7 @@ func (x *PinStatus) String() string {
 func (*PinStatus) ProtoMessage() {}
 
 func (x *PinStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2833,7 +3355,7 @@ func (x *PinStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinStatus.ProtoReflect.Descriptor instead.
 func (*PinStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PinStatus) GetPin() *Pin {
@@ -2865,7 +3387,7 @@ type PrefixCallers struct {
 
 func (x *PrefixCallers) Reset() {
 	*x = PrefixCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +3399,7 @@ func (x *PrefixCallers) String() string {
 func (*PrefixCallers) ProtoMessage() {}
 
 func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +3412,7 @@ func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixCallers.ProtoReflect.Descriptor instead.
 func (*PrefixCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PrefixCallers) GetPrefix() string {
@@ -2930,7 +3452,7 @@ type RegionCallers struct {
 
 func (x *RegionCallers) Reset() {
 	*x = RegionCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2942,7 +3464,7 @@ func (x *RegionCallers) String() string {
 func (*RegionCallers) ProtoMessage() {}
 
 func (x *RegionCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2955,7 +3477,7 @@ func (x *RegionCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionCallers.ProtoReflect.Descriptor instead.
 func (*RegionCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RegionCallers) GetRegion() string {
@@ -3012,7 +3534,7 @@ type PinSuggestion struct {
 
 func (x *PinSuggestion) Reset() {
 	*x = PinSuggestion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3546,7 @@ func (x *PinSuggestion) String() string {
 func (*PinSuggestion) ProtoMessage() {}
 
 func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3559,7 @@ func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinSuggestion.ProtoReflect.Descriptor instead.
 func (*PinSuggestion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PinSuggestion) GetPrefix() string {
@@ -3108,7 +3630,7 @@ type RegionPairRTT struct {
 
 func (x *RegionPairRTT) Reset() {
 	*x = RegionPairRTT{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3642,7 @@ func (x *RegionPairRTT) String() string {
 func (*RegionPairRTT) ProtoMessage() {}
 
 func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3655,7 @@ func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
 func (*RegionPairRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RegionPairRTT) GetFromRegion() string {
@@ -3170,7 +3692,7 @@ type RecoverShardsRequest struct {
 
 func (x *RecoverShardsRequest) Reset() {
 	*x = RecoverShardsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3182,7 +3704,7 @@ func (x *RecoverShardsRequest) String() string {
 func (*RecoverShardsRequest) ProtoMessage() {}
 
 func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3195,7 +3717,7 @@ func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverShardsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
@@ -3230,7 +3752,7 @@ type Survivor struct {
 
 func (x *Survivor) Reset() {
 	*x = Survivor{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3242,7 +3764,7 @@ func (x *Survivor) String() string {
 func (*Survivor) ProtoMessage() {}
 
 func (x *Survivor) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3255,7 +3777,7 @@ func (x *Survivor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivor.ProtoReflect.Descriptor instead.
 func (*Survivor) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Survivor) GetShard() uint32 {
@@ -3282,7 +3804,7 @@ type RecoverShardsResponse struct {
 
 func (x *RecoverShardsResponse) Reset() {
 	*x = RecoverShardsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3816,7 @@ func (x *RecoverShardsResponse) String() string {
 func (*RecoverShardsResponse) ProtoMessage() {}
 
 func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3829,7 @@ func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverShardsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
@@ -3335,7 +3857,7 @@ type StartMigrationRequest struct {
 
 func (x *StartMigrationRequest) Reset() {
 	*x = StartMigrationRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3869,7 @@ func (x *StartMigrationRequest) String() string {
 func (*StartMigrationRequest) ProtoMessage() {}
 
 func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3882,7 @@ func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
 func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
@@ -3448,7 +3970,7 @@ type SplitShard struct {
 
 func (x *SplitShard) Reset() {
 	*x = SplitShard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3982,7 @@ func (x *SplitShard) String() string {
 func (*SplitShard) ProtoMessage() {}
 
 func (x *SplitShard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3995,7 @@ func (x *SplitShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShard.ProtoReflect.Descriptor instead.
 func (*SplitShard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SplitShard) GetShard() uint32 {
@@ -3508,7 +4030,7 @@ type MergeShards struct {
 
 func (x *MergeShards) Reset() {
 	*x = MergeShards{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3520,7 +4042,7 @@ func (x *MergeShards) String() string {
 func (*MergeShards) ProtoMessage() {}
 
 func (x *MergeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3533,7 +4055,7 @@ func (x *MergeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShards.ProtoReflect.Descriptor instead.
 func (*MergeShards) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MergeShards) GetFromShard() uint32 {
@@ -3560,7 +4082,7 @@ type IsolateName struct {
 
 func (x *IsolateName) Reset() {
 	*x = IsolateName{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +4094,7 @@ func (x *IsolateName) String() string {
 func (*IsolateName) ProtoMessage() {}
 
 func (x *IsolateName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +4107,7 @@ func (x *IsolateName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IsolateName.ProtoReflect.Descriptor instead.
 func (*IsolateName) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *IsolateName) GetName() string {
@@ -3605,7 +4127,7 @@ type StartMigrationResponse struct {
 
 func (x *StartMigrationResponse) Reset() {
 	*x = StartMigrationResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3617,7 +4139,7 @@ func (x *StartMigrationResponse) String() string {
 func (*StartMigrationResponse) ProtoMessage() {}
 
 func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3630,7 +4152,7 @@ func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
 func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartMigrationResponse) GetMigration() *Migration {
@@ -3663,7 +4185,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3675,7 +4197,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3688,7 +4210,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *InitRequest) GetNodes() uint32 {
@@ -3742,7 +4264,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +4276,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,7 +4289,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *InitResponse) GetMap() *Map {
@@ -3788,7 +4310,7 @@ type GetMapRequest struct {
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3800,7 +4322,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3813,7 +4335,7 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetMapRequest) GetLatest() bool {
@@ -3837,7 +4359,7 @@ type GetMapResponse struct {
 
 func (x *GetMapResponse) Reset() {
 	*x = GetMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4371,7 @@ func (x *GetMapResponse) String() string {
 func (*GetMapResponse) ProtoMessage() {}
 
 func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4384,7 @@ func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapResponse.ProtoReflect.Descriptor instead.
 func (*GetMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetMapResponse) GetMap() *Map {
@@ -3896,7 +4418,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3908,7 +4430,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3921,7 +4443,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WatchMapRequest) GetAfterGeneration() uint64 {
@@ -3940,7 +4462,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3952,7 +4474,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3965,7 +4487,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WatchMapResponse) GetMap() *Map {
@@ -3983,7 +4505,7 @@ type ClusterStatusRequest struct {
 
 func (x *ClusterStatusRequest) Reset() {
 	*x = ClusterStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3995,7 +4517,7 @@ func (x *ClusterStatusRequest) String() string {
 func (*ClusterStatusRequest) ProtoMessage() {}
 
 func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4008,7 +4530,7 @@ func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 type ClusterStatusResponse struct {
@@ -4031,7 +4553,7 @@ type ClusterStatusResponse struct {
 
 func (x *ClusterStatusResponse) Reset() {
 	*x = ClusterStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +4565,7 @@ func (x *ClusterStatusResponse) String() string {
 func (*ClusterStatusResponse) ProtoMessage() {}
 
 func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +4578,7 @@ func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*ClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ClusterStatusResponse) GetMap() *Map {
@@ -4148,7 +4670,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4160,7 +4682,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4173,7 +4695,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Health) GetRegion() string {
@@ -4304,7 +4826,7 @@ type ShardHealth struct {
 
 func (x *ShardHealth) Reset() {
 	*x = ShardHealth{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4316,7 +4838,7 @@ func (x *ShardHealth) String() string {
 func (*ShardHealth) ProtoMessage() {}
 
 func (x *ShardHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4329,7 +4851,7 @@ func (x *ShardHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
 func (*ShardHealth) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ShardHealth) GetShard() uint32 {
@@ -4435,7 +4957,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4447,7 +4969,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4460,7 +4982,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -4720,7 +5242,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4732,7 +5254,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4745,7 +5267,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Quarantine) GetPath() string {
@@ -4774,7 +5296,7 @@ type GatewayVersion struct {
 
 func (x *GatewayVersion) Reset() {
 	*x = GatewayVersion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +5308,7 @@ func (x *GatewayVersion) String() string {
 func (*GatewayVersion) ProtoMessage() {}
 
 func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +5321,7 @@ func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayVersion.ProtoReflect.Descriptor instead.
 func (*GatewayVersion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GatewayVersion) GetName() string {
@@ -4859,7 +5381,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +5393,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +5406,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -5042,7 +5564,7 @@ type VoterProgress struct {
 
 func (x *VoterProgress) Reset() {
 	*x = VoterProgress{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5576,7 @@ func (x *VoterProgress) String() string {
 func (*VoterProgress) ProtoMessage() {}
 
 func (x *VoterProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5589,7 @@ func (x *VoterProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
 func (*VoterProgress) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *VoterProgress) GetReplica() uint64 {
@@ -5108,7 +5630,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5642,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5655,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -5159,7 +5681,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5171,7 +5693,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5184,7 +5706,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -5202,7 +5724,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5736,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5749,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 type PlacementStatusResponse struct {
@@ -5258,7 +5780,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5792,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5805,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -5373,7 +5895,7 @@ type MigrationStatus struct {
 
 func (x *MigrationStatus) Reset() {
 	*x = MigrationStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5385,7 +5907,7 @@ func (x *MigrationStatus) String() string {
 func (*MigrationStatus) ProtoMessage() {}
 
 func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5398,7 +5920,7 @@ func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
 func (*MigrationStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MigrationStatus) GetMigration() *Migration {
@@ -5456,7 +5978,7 @@ type OperatorStatus struct {
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5468,7 +5990,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5481,7 +6003,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -5547,7 +6069,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5559,7 +6081,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5572,7 +6094,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -5627,7 +6149,7 @@ type NodePlacement struct {
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5639,7 +6161,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5652,7 +6174,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -5728,7 +6250,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5740,7 +6262,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5753,7 +6275,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -5779,7 +6301,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5791,7 +6313,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5804,7 +6326,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -5850,7 +6372,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5862,7 +6384,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5875,7 +6397,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -5920,7 +6442,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5932,7 +6454,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5945,7 +6467,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -5992,7 +6514,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6004,7 +6526,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6017,7 +6539,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -6078,7 +6600,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6090,7 +6612,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6103,7 +6625,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *NameLoad) GetName() string {
@@ -6177,7 +6699,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6189,7 +6711,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6202,7 +6724,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -6243,7 +6765,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6255,7 +6777,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6268,7 +6790,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -6297,7 +6819,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6309,7 +6831,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6322,7 +6844,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *UpdateSettingsRequest) GetSettings() *Settings {
@@ -6374,7 +6896,7 @@ type UpdateSettingsResponse struct {
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +6908,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +6921,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *UpdateSettingsResponse) GetSettings() *Settings {
@@ -6423,6 +6945,254 @@ func (x *UpdateSettingsResponse) GetRemainingSuperusers() []string {
 	return nil
 }
 
+// A ChangeSettingsRequest has at most 252 KiB.
+type ChangeSettingsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most one per key. Identities take their places in the order of the edits.
+	Edits []*SettingEdit `protobuf:"bytes,1,rep,name=edits,proto3" json:"edits,omitempty"`
+	// The requesting admin, 1 to 64 bytes.
+	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
+	// A justification, at most 256 bytes.
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Only validate the change.
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The Settings.version that the caller has read. A gateway waits for that version before it checks a change of the
+	// policy, and forwards the version that it has checked. The meta shard rejects a version below Map.admins_version,
+	// and the gateway then checks again.
+	SettingsVersion *uint64 `protobuf:"varint,5,opt,name=settings_version,json=settingsVersion,proto3,oneof" json:"settings_version,omitempty"`
+	// Permits a new SAN or claim pattern that overlaps a pattern of another identity, although only the first of the two
+	// identities gets the clients that match both.
+	AllowOverlap  bool `protobuf:"varint,6,opt,name=allow_overlap,json=allowOverlap,proto3" json:"allow_overlap,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeSettingsRequest) Reset() {
+	*x = ChangeSettingsRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeSettingsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeSettingsRequest) ProtoMessage() {}
+
+func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
+func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *ChangeSettingsRequest) GetEdits() []*SettingEdit {
+	if x != nil {
+		return x.Edits
+	}
+	return nil
+}
+
+func (x *ChangeSettingsRequest) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *ChangeSettingsRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ChangeSettingsRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *ChangeSettingsRequest) GetSettingsVersion() uint64 {
+	if x != nil && x.SettingsVersion != nil {
+		return *x.SettingsVersion
+	}
+	return 0
+}
+
+func (x *ChangeSettingsRequest) GetAllowOverlap() bool {
+	if x != nil {
+		return x.AllowOverlap
+	}
+	return false
+}
+
+type SettingEdit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new state of the setting.
+	Setting *Setting `protobuf:"bytes,1,opt,name=setting,proto3" json:"setting,omitempty"`
+	// The generation of the map from which the edit was derived, or 0 for an unconditional edit. The call fails with
+	// ABORTED if the edit would change the setting, and Map.changes has a later change of it or does not reach back.
+	Seen uint64 `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
+	// The edit changes nothing and needs only a key, but `seen` is tested if another edit changes something.
+	CheckOnly     bool `protobuf:"varint,3,opt,name=check_only,json=checkOnly,proto3" json:"check_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingEdit) Reset() {
+	*x = SettingEdit{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingEdit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingEdit) ProtoMessage() {}
+
+func (x *SettingEdit) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingEdit.ProtoReflect.Descriptor instead.
+func (*SettingEdit) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *SettingEdit) GetSetting() *Setting {
+	if x != nil {
+		return x.Setting
+	}
+	return nil
+}
+
+func (x *SettingEdit) GetSeen() uint64 {
+	if x != nil {
+		return x.Seen
+	}
+	return 0
+}
+
+func (x *SettingEdit) GetCheckOnly() bool {
+	if x != nil {
+		return x.CheckOnly
+	}
+	return false
+}
+
+type ChangeSettingsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The generation of a map that contains the change; with dry_run, of the map that was evaluated.
+	MapGeneration uint64 `protobuf:"varint,1,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
+	// The generation of the change. If the call made none or is a dry run, of the newest change.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Settings.version in the map of map_generation.
+	SettingsVersion uint64 `protobuf:"varint,3,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"`
+	// Whether the call changed a setting; with dry_run, whether it would.
+	Changed bool `protobuf:"varint,4,opt,name=changed,proto3" json:"changed,omitempty"`
+	// With dry_run: the migrations that the edits of pins would cause.
+	Moves *Rehoming `protobuf:"bytes,5,opt,name=moves,proto3" json:"moves,omitempty"`
+	// As in UpdateSettingsResponse.
+	RemainingSuperusers []string `protobuf:"bytes,6,rep,name=remaining_superusers,json=remainingSuperusers,proto3" json:"remaining_superusers,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *ChangeSettingsResponse) Reset() {
+	*x = ChangeSettingsResponse{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeSettingsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeSettingsResponse) ProtoMessage() {}
+
+func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
+func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *ChangeSettingsResponse) GetMapGeneration() uint64 {
+	if x != nil {
+		return x.MapGeneration
+	}
+	return 0
+}
+
+func (x *ChangeSettingsResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *ChangeSettingsResponse) GetSettingsVersion() uint64 {
+	if x != nil {
+		return x.SettingsVersion
+	}
+	return 0
+}
+
+func (x *ChangeSettingsResponse) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *ChangeSettingsResponse) GetMoves() *Rehoming {
+	if x != nil {
+		return x.Moves
+	}
+	return nil
+}
+
+func (x *ChangeSettingsResponse) GetRemainingSuperusers() []string {
+	if x != nil {
+		return x.RemainingSuperusers
+	}
+	return nil
+}
+
 type MoveReplicaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Shard    uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -6438,7 +7208,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6450,7 +7220,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6463,7 +7233,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -6511,7 +7281,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6523,7 +7293,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6536,7 +7306,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -6557,7 +7327,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6569,7 +7339,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6582,7 +7352,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -6607,7 +7377,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6619,7 +7389,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6632,7 +7402,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
 }
 
 type PlanBalanceRequest struct {
@@ -6643,7 +7413,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6655,7 +7425,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6668,7 +7438,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{88}
 }
 
 type PlanBalanceResponse struct {
@@ -6687,7 +7457,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6699,7 +7469,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6712,7 +7482,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -6774,7 +7544,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6786,7 +7556,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6799,7 +7569,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -6878,7 +7648,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6890,7 +7660,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6903,7 +7673,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -6932,7 +7702,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6944,7 +7714,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6957,7 +7727,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ApplyPlanResponse) GetStarted() uint32 {
@@ -6983,7 +7753,7 @@ type VerifyShardRequest struct {
 
 func (x *VerifyShardRequest) Reset() {
 	*x = VerifyShardRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6995,7 +7765,7 @@ func (x *VerifyShardRequest) String() string {
 func (*VerifyShardRequest) ProtoMessage() {}
 
 func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7008,7 +7778,7 @@ func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *VerifyShardRequest) GetShard() uint32 {
@@ -7034,7 +7804,7 @@ type VerifyShardResponse struct {
 
 func (x *VerifyShardResponse) Reset() {
 	*x = VerifyShardResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7046,7 +7816,7 @@ func (x *VerifyShardResponse) String() string {
 func (*VerifyShardResponse) ProtoMessage() {}
 
 func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7059,7 +7829,7 @@ func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *VerifyShardResponse) GetIndex() uint64 {
@@ -7094,7 +7864,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xf4\a\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xb6\t\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7124,10 +7894,44 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\brequests\x18G \x03(\v2$.mortise.placement.v1.AppliedRequestR\brequests\x12%\n" +
 	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\x12=\n" +
 	"\fabsent_nodes\x18H \x03(\v2\x1a.mortise.placement.v1.NodeR\vabsentNodes\x12A\n" +
-	"\asurplus\x18\x82\x01 \x03(\v2&.mortise.placement.v1.Map.SurplusEntryR\asurplus\x1a:\n" +
+	"\asurplus\x18\x82\x01 \x03(\v2&.mortise.placement.v1.Map.SurplusEntryR\asurplus\x121\n" +
+	"\x05teams\x18\x8c\x01 \x03(\v2\x1a.mortise.placement.v1.TeamR\x05teams\x12?\n" +
+	"\achanges\x18\x8d\x01 \x03(\v2$.mortise.placement.v1.SettingsChangeR\achanges\x12$\n" +
+	"\rchanges_since\x18\x8e\x01 \x01(\x04R\fchangesSince\x12&\n" +
+	"\x0eadmins_version\x18\x8f\x01 \x01(\x04R\radminsVersion\x1a:\n" +
 	"\fSurplusEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xb5\x01\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"P\n" +
+	"\x04Team\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\x04keys\x18\x02 \x03(\v2 .mortise.placement.v1.SettingKeyR\x04keys\"W\n" +
+	"\n" +
+	"SettingKey\x125\n" +
+	"\x04kind\x18\x01 \x01(\x0e2!.mortise.placement.v1.SettingKindR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xce\x03\n" +
+	"\aSetting\x122\n" +
+	"\x03key\x18\x01 \x01(\v2 .mortise.placement.v1.SettingKeyR\x03key\x120\n" +
+	"\x04team\x18\x02 \x01(\v2\x1a.mortise.placement.v1.TeamH\x00R\x04team\x126\n" +
+	"\x06issuer\x18\x03 \x01(\v2\x1c.mortise.placement.v1.IssuerH\x00R\x06issuer\x12<\n" +
+	"\bidentity\x18\x04 \x01(\v2\x1e.mortise.placement.v1.IdentityH\x00R\bidentity\x123\n" +
+	"\x05quota\x18\x05 \x01(\v2\x1b.mortise.placement.v1.QuotaH\x00R\x05quota\x12-\n" +
+	"\x03pin\x18\x06 \x01(\v2\x19.mortise.placement.v1.PinH\x00R\x03pin\x128\n" +
+	"\x05claim\x18\a \x01(\v2 .mortise.placement.v1.ClaimMatchH\x00R\x05claim\x12\x18\n" +
+	"\x06listed\x18\b \x01(\bH\x00R\x06listed\x12\x1b\n" +
+	"\x06before\x18\t \x01(\tH\x01R\x06before\x88\x01\x01B\a\n" +
+	"\x05valueB\t\n" +
+	"\a_before\"\xe7\x01\n" +
+	"\x0eSettingsChange\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12\x17\n" +
+	"\aunix_ms\x18\x02 \x01(\x03R\x06unixMs\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x05 \x01(\x06R\trequestId\x12\x1c\n" +
+	"\tpromotion\x18\x06 \x01(\bR\tpromotion\x121\n" +
+	"\x04undo\x18\a \x03(\v2\x1d.mortise.placement.v1.SettingR\x04undo\"\xb5\x01\n" +
 	"\x0eAppliedRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\x06R\asubject\x12\x1e\n" +
@@ -7281,7 +8085,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14ExportClusterRequest\"{\n" +
 	"\x15ExportClusterResponse\x12;\n" +
 	"\x06export\x18\x01 \x01(\v2#.mortise.placement.v1.ClusterExportR\x06export\x12%\n" +
-	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"\xb2\x02\n" +
+	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"\xe4\x02\n" +
 	"\rClusterExport\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12'\n" +
@@ -7291,7 +8095,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"token_lead\x18\x04 \x01(\x04R\ttokenLead\x12%\n" +
 	"\x0enode_addresses\x18\x05 \x03(\tR\rnodeAddresses\x12-\n" +
 	"\x04pins\x18\x06 \x03(\v2\x19.mortise.placement.v1.PinR\x04pins\x12:\n" +
-	"\bsettings\x18\a \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\"\xb3\x01\n" +
+	"\bsettings\x18\a \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x120\n" +
+	"\x05teams\x18\b \x03(\v2\x1a.mortise.placement.v1.TeamR\x05teams\"\xb3\x01\n" +
 	"\bRehoming\x12\x14\n" +
 	"\x05names\x18\x01 \x01(\x04R\x05names\x12\x14\n" +
 	"\x05holds\x18\x02 \x01(\x04R\x05holds\x12\x14\n" +
@@ -7629,7 +8434,27 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x16UpdateSettingsResponse\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x12%\n" +
 	"\x0emap_generation\x18\x02 \x01(\x04R\rmapGeneration\x121\n" +
-	"\x14remaining_superusers\x18\x03 \x03(\tR\x13remainingSuperusers\"\x8e\x01\n" +
+	"\x14remaining_superusers\x18\x03 \x03(\tR\x13remainingSuperusers\"\x81\x02\n" +
+	"\x15ChangeSettingsRequest\x127\n" +
+	"\x05edits\x18\x01 \x03(\v2!.mortise.placement.v1.SettingEditR\x05edits\x12\x14\n" +
+	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12.\n" +
+	"\x10settings_version\x18\x05 \x01(\x04H\x00R\x0fsettingsVersion\x88\x01\x01\x12#\n" +
+	"\rallow_overlap\x18\x06 \x01(\bR\fallowOverlapB\x13\n" +
+	"\x11_settings_version\"y\n" +
+	"\vSettingEdit\x127\n" +
+	"\asetting\x18\x01 \x01(\v2\x1d.mortise.placement.v1.SettingR\asetting\x12\x12\n" +
+	"\x04seen\x18\x02 \x01(\x04R\x04seen\x12\x1d\n" +
+	"\n" +
+	"check_only\x18\x03 \x01(\bR\tcheckOnly\"\x89\x02\n" +
+	"\x16ChangeSettingsResponse\x12%\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
+	"\x10settings_version\x18\x03 \x01(\x04R\x0fsettingsVersion\x12\x18\n" +
+	"\achanged\x18\x04 \x01(\bR\achanged\x124\n" +
+	"\x05moves\x18\x05 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\x121\n" +
+	"\x14remaining_superusers\x18\x06 \x03(\tR\x13remainingSuperusers\"\x8e\x01\n" +
 	"\x12MoveReplicaRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
@@ -7672,7 +8497,22 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12=\n" +
 	"\breplicas\x18\x02 \x03(\v2!.mortise.placement.v1.ReplicaHashR\breplicas\x12:\n" +
 	"\bunlisted\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\bunlisted\x128\n" +
-	"\amissing\x18\x04 \x03(\v2\x1e.mortise.placement.v1.SelectorR\amissing*w\n" +
+	"\amissing\x18\x04 \x03(\v2\x1e.mortise.placement.v1.SelectorR\amissing*\x89\x03\n" +
+	"\vSettingKind\x12\x1c\n" +
+	"\x18SETTING_KIND_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11SETTING_KIND_TEAM\x10\x01\x12\x17\n" +
+	"\x13SETTING_KIND_ISSUER\x10\x02\x12\x19\n" +
+	"\x15SETTING_KIND_IDENTITY\x10\x03\x12\x1d\n" +
+	"\x19SETTING_KIND_CLIENT_QUOTA\x10\x04\x12\x1b\n" +
+	"\x17SETTING_KIND_NAME_QUOTA\x10\x05\x12\x1d\n" +
+	"\x19SETTING_KIND_PREFIX_QUOTA\x10\x06\x12\x14\n" +
+	"\x10SETTING_KIND_PIN\x10\a\x12\x1c\n" +
+	"\x18SETTING_KIND_STRICT_ONLY\x10\b\x12\x1c\n" +
+	"\x18SETTING_KIND_REVOKED_KEY\x10\t\x12$\n" +
+	" SETTING_KIND_REVOKED_CERTIFICATE\x10\n" +
+	"\x12\x1e\n" +
+	"\x1aSETTING_KIND_REVOKED_TOKEN\x10\v\x12\x1e\n" +
+	"\x1aSETTING_KIND_REVOKED_CLAIM\x10\f*w\n" +
 	"\tNodeState\x12\x1a\n" +
 	"\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NODE_STATE_ACTIVE\x10\x01\x12\x17\n" +
@@ -7707,7 +8547,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
 	"\x13PLANNED_KIND_LEADER\x10\x02\x12\x17\n" +
 	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x1a\n" +
-	"\x16PLANNED_KIND_MIGRATION\x10\x042\x85\x15\n" +
+	"\x16PLANNED_KIND_MIGRATION\x10\x042\xf2\x15\n" +
 	"\x10PlacementService\x12M\n" +
 	"\x04Init\x12!.mortise.placement.v1.InitRequest\x1a\".mortise.placement.v1.InitResponse\x12S\n" +
 	"\x06GetMap\x12#.mortise.placement.v1.GetMapRequest\x1a$.mortise.placement.v1.GetMapResponse\x12[\n" +
@@ -7724,7 +8564,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05Loads\x12\".mortise.placement.v1.LoadsRequest\x1a#.mortise.placement.v1.LoadsResponse\x12Y\n" +
 	"\bGetUsage\x12%.mortise.placement.v1.GetUsageRequest\x1a&.mortise.placement.v1.GetUsageResponse\x12e\n" +
 	"\fSetNodeState\x12).mortise.placement.v1.SetNodeStateRequest\x1a*.mortise.placement.v1.SetNodeStateResponse\x12k\n" +
-	"\x0eUpdateSettings\x12+.mortise.placement.v1.UpdateSettingsRequest\x1a,.mortise.placement.v1.UpdateSettingsResponse\x12b\n" +
+	"\x0eUpdateSettings\x12+.mortise.placement.v1.UpdateSettingsRequest\x1a,.mortise.placement.v1.UpdateSettingsResponse\x12k\n" +
+	"\x0eChangeSettings\x12+.mortise.placement.v1.ChangeSettingsRequest\x1a,.mortise.placement.v1.ChangeSettingsResponse\x12b\n" +
 	"\vMoveReplica\x12(.mortise.placement.v1.MoveReplicaRequest\x1a).mortise.placement.v1.MoveReplicaResponse\x12k\n" +
 	"\x0eCancelOperator\x12+.mortise.placement.v1.CancelOperatorRequest\x1a,.mortise.placement.v1.CancelOperatorResponse\x12b\n" +
 	"\vPlanBalance\x12(.mortise.placement.v1.PlanBalanceRequest\x1a).mortise.placement.v1.PlanBalanceResponse\x12\\\n" +
@@ -7752,281 +8593,311 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_placement_proto_rawDescData
 }
 
-var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
+var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
-	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
-	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
-	(MigrationKind)(0),              // 2: mortise.placement.v1.MigrationKind
-	(HealthState)(0),                // 3: mortise.placement.v1.HealthState
-	(ShardState)(0),                 // 4: mortise.placement.v1.ShardState
-	(PlannedKind)(0),                // 5: mortise.placement.v1.PlannedKind
-	(*Map)(nil),                     // 6: mortise.placement.v1.Map
-	(*AppliedRequest)(nil),          // 7: mortise.placement.v1.AppliedRequest
-	(*Settings)(nil),                // 8: mortise.placement.v1.Settings
-	(*Display)(nil),                 // 9: mortise.placement.v1.Display
-	(*StrictOnly)(nil),              // 10: mortise.placement.v1.StrictOnly
-	(*Node)(nil),                    // 11: mortise.placement.v1.Node
-	(*Operator)(nil),                // 12: mortise.placement.v1.Operator
-	(*Migration)(nil),               // 13: mortise.placement.v1.Migration
-	(*Balance)(nil),                 // 14: mortise.placement.v1.Balance
-	(*Shard)(nil),                   // 15: mortise.placement.v1.Shard
-	(*Assignment)(nil),              // 16: mortise.placement.v1.Assignment
-	(*Selector)(nil),                // 17: mortise.placement.v1.Selector
-	(*Replica)(nil),                 // 18: mortise.placement.v1.Replica
-	(*Pin)(nil),                     // 19: mortise.placement.v1.Pin
-	(*SetPinRequest)(nil),           // 20: mortise.placement.v1.SetPinRequest
-	(*Fallbacks)(nil),               // 21: mortise.placement.v1.Fallbacks
-	(*SetPinResponse)(nil),          // 22: mortise.placement.v1.SetPinResponse
-	(*RemovePinRequest)(nil),        // 23: mortise.placement.v1.RemovePinRequest
-	(*RemovePinResponse)(nil),       // 24: mortise.placement.v1.RemovePinResponse
-	(*PromotePinRequest)(nil),       // 25: mortise.placement.v1.PromotePinRequest
-	(*PromotePinResponse)(nil),      // 26: mortise.placement.v1.PromotePinResponse
-	(*RemoveRegionRequest)(nil),     // 27: mortise.placement.v1.RemoveRegionRequest
-	(*RemoveRegionResponse)(nil),    // 28: mortise.placement.v1.RemoveRegionResponse
-	(*FinalizeUpgradeRequest)(nil),  // 29: mortise.placement.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 30: mortise.placement.v1.FinalizeUpgradeResponse
-	(*ExportClusterRequest)(nil),    // 31: mortise.placement.v1.ExportClusterRequest
-	(*ExportClusterResponse)(nil),   // 32: mortise.placement.v1.ExportClusterResponse
-	(*ClusterExport)(nil),           // 33: mortise.placement.v1.ClusterExport
-	(*Rehoming)(nil),                // 34: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 35: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 36: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 37: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 38: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 39: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 40: mortise.placement.v1.PinSuggestion
-	(*RegionPairRTT)(nil),           // 41: mortise.placement.v1.RegionPairRTT
-	(*RecoverShardsRequest)(nil),    // 42: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 43: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 44: mortise.placement.v1.RecoverShardsResponse
-	(*StartMigrationRequest)(nil),   // 45: mortise.placement.v1.StartMigrationRequest
-	(*SplitShard)(nil),              // 46: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 47: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 48: mortise.placement.v1.IsolateName
-	(*StartMigrationResponse)(nil),  // 49: mortise.placement.v1.StartMigrationResponse
-	(*InitRequest)(nil),             // 50: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 51: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 52: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 53: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 54: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 55: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 56: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 57: mortise.placement.v1.ClusterStatusResponse
-	(*Health)(nil),                  // 58: mortise.placement.v1.Health
-	(*ShardHealth)(nil),             // 59: mortise.placement.v1.ShardHealth
-	(*NodeStatus)(nil),              // 60: mortise.placement.v1.NodeStatus
-	(*Quarantine)(nil),              // 61: mortise.placement.v1.Quarantine
-	(*GatewayVersion)(nil),          // 62: mortise.placement.v1.GatewayVersion
-	(*ReplicaStatus)(nil),           // 63: mortise.placement.v1.ReplicaStatus
-	(*VoterProgress)(nil),           // 64: mortise.placement.v1.VoterProgress
-	(*TransferLeaderRequest)(nil),   // 65: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 66: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 67: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 68: mortise.placement.v1.PlacementStatusResponse
-	(*MigrationStatus)(nil),         // 69: mortise.placement.v1.MigrationStatus
-	(*OperatorStatus)(nil),          // 70: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 71: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 72: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 73: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 74: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 75: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 76: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 77: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 78: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 79: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 80: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateSettingsRequest)(nil),   // 81: mortise.placement.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),  // 82: mortise.placement.v1.UpdateSettingsResponse
-	(*MoveReplicaRequest)(nil),      // 83: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 84: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 85: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 86: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 87: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 88: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 89: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 90: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 91: mortise.placement.v1.ApplyPlanResponse
-	(*VerifyShardRequest)(nil),      // 92: mortise.placement.v1.VerifyShardRequest
-	(*VerifyShardResponse)(nil),     // 93: mortise.placement.v1.VerifyShardResponse
-	nil,                             // 94: mortise.placement.v1.Map.SurplusEntry
-	(*Lineage)(nil),                 // 95: mortise.placement.v1.Lineage
-	(*Policy)(nil),                  // 96: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 97: mortise.placement.v1.Quotas
-	(*GatewayStatus)(nil),           // 98: mortise.placement.v1.GatewayStatus
-	(*ProcessStatus)(nil),           // 99: mortise.placement.v1.ProcessStatus
-	(*Link)(nil),                    // 100: mortise.placement.v1.Link
-	(*Stranger)(nil),                // 101: mortise.placement.v1.Stranger
-	(*Fork)(nil),                    // 102: mortise.placement.v1.Fork
-	(*Refusal)(nil),                 // 103: mortise.placement.v1.Refusal
-	(*Slowness)(nil),                // 104: mortise.placement.v1.Slowness
-	(*Certificate)(nil),             // 105: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),            // 106: mortise.placement.v1.MemoryStatus
-	(*NodeActivity)(nil),            // 107: mortise.placement.v1.NodeActivity
-	(*FullResource)(nil),            // 108: mortise.placement.v1.FullResource
-	(*ResourceUsage)(nil),           // 109: mortise.placement.v1.ResourceUsage
-	(*ReplicaHash)(nil),             // 110: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 111: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 112: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 113: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 114: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 115: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 116: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 117: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 118: mortise.placement.v1.GetUsageResponse
+	(SettingKind)(0),                // 0: mortise.placement.v1.SettingKind
+	(NodeState)(0),                  // 1: mortise.placement.v1.NodeState
+	(OperatorKind)(0),               // 2: mortise.placement.v1.OperatorKind
+	(MigrationKind)(0),              // 3: mortise.placement.v1.MigrationKind
+	(HealthState)(0),                // 4: mortise.placement.v1.HealthState
+	(ShardState)(0),                 // 5: mortise.placement.v1.ShardState
+	(PlannedKind)(0),                // 6: mortise.placement.v1.PlannedKind
+	(*Map)(nil),                     // 7: mortise.placement.v1.Map
+	(*Team)(nil),                    // 8: mortise.placement.v1.Team
+	(*SettingKey)(nil),              // 9: mortise.placement.v1.SettingKey
+	(*Setting)(nil),                 // 10: mortise.placement.v1.Setting
+	(*SettingsChange)(nil),          // 11: mortise.placement.v1.SettingsChange
+	(*AppliedRequest)(nil),          // 12: mortise.placement.v1.AppliedRequest
+	(*Settings)(nil),                // 13: mortise.placement.v1.Settings
+	(*Display)(nil),                 // 14: mortise.placement.v1.Display
+	(*StrictOnly)(nil),              // 15: mortise.placement.v1.StrictOnly
+	(*Node)(nil),                    // 16: mortise.placement.v1.Node
+	(*Operator)(nil),                // 17: mortise.placement.v1.Operator
+	(*Migration)(nil),               // 18: mortise.placement.v1.Migration
+	(*Balance)(nil),                 // 19: mortise.placement.v1.Balance
+	(*Shard)(nil),                   // 20: mortise.placement.v1.Shard
+	(*Assignment)(nil),              // 21: mortise.placement.v1.Assignment
+	(*Selector)(nil),                // 22: mortise.placement.v1.Selector
+	(*Replica)(nil),                 // 23: mortise.placement.v1.Replica
+	(*Pin)(nil),                     // 24: mortise.placement.v1.Pin
+	(*SetPinRequest)(nil),           // 25: mortise.placement.v1.SetPinRequest
+	(*Fallbacks)(nil),               // 26: mortise.placement.v1.Fallbacks
+	(*SetPinResponse)(nil),          // 27: mortise.placement.v1.SetPinResponse
+	(*RemovePinRequest)(nil),        // 28: mortise.placement.v1.RemovePinRequest
+	(*RemovePinResponse)(nil),       // 29: mortise.placement.v1.RemovePinResponse
+	(*PromotePinRequest)(nil),       // 30: mortise.placement.v1.PromotePinRequest
+	(*PromotePinResponse)(nil),      // 31: mortise.placement.v1.PromotePinResponse
+	(*RemoveRegionRequest)(nil),     // 32: mortise.placement.v1.RemoveRegionRequest
+	(*RemoveRegionResponse)(nil),    // 33: mortise.placement.v1.RemoveRegionResponse
+	(*FinalizeUpgradeRequest)(nil),  // 34: mortise.placement.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 35: mortise.placement.v1.FinalizeUpgradeResponse
+	(*ExportClusterRequest)(nil),    // 36: mortise.placement.v1.ExportClusterRequest
+	(*ExportClusterResponse)(nil),   // 37: mortise.placement.v1.ExportClusterResponse
+	(*ClusterExport)(nil),           // 38: mortise.placement.v1.ClusterExport
+	(*Rehoming)(nil),                // 39: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 40: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 41: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 42: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 43: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 44: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 45: mortise.placement.v1.PinSuggestion
+	(*RegionPairRTT)(nil),           // 46: mortise.placement.v1.RegionPairRTT
+	(*RecoverShardsRequest)(nil),    // 47: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 48: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 49: mortise.placement.v1.RecoverShardsResponse
+	(*StartMigrationRequest)(nil),   // 50: mortise.placement.v1.StartMigrationRequest
+	(*SplitShard)(nil),              // 51: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 52: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 53: mortise.placement.v1.IsolateName
+	(*StartMigrationResponse)(nil),  // 54: mortise.placement.v1.StartMigrationResponse
+	(*InitRequest)(nil),             // 55: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 56: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 57: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 58: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 59: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 60: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 61: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 62: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 63: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 64: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 65: mortise.placement.v1.NodeStatus
+	(*Quarantine)(nil),              // 66: mortise.placement.v1.Quarantine
+	(*GatewayVersion)(nil),          // 67: mortise.placement.v1.GatewayVersion
+	(*ReplicaStatus)(nil),           // 68: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 69: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 70: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 71: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 72: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 73: mortise.placement.v1.PlacementStatusResponse
+	(*MigrationStatus)(nil),         // 74: mortise.placement.v1.MigrationStatus
+	(*OperatorStatus)(nil),          // 75: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 76: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 77: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 78: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 79: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 80: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 81: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 82: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 83: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 84: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 85: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateSettingsRequest)(nil),   // 86: mortise.placement.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),  // 87: mortise.placement.v1.UpdateSettingsResponse
+	(*ChangeSettingsRequest)(nil),   // 88: mortise.placement.v1.ChangeSettingsRequest
+	(*SettingEdit)(nil),             // 89: mortise.placement.v1.SettingEdit
+	(*ChangeSettingsResponse)(nil),  // 90: mortise.placement.v1.ChangeSettingsResponse
+	(*MoveReplicaRequest)(nil),      // 91: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 92: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 93: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 94: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 95: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 96: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 97: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 98: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 99: mortise.placement.v1.ApplyPlanResponse
+	(*VerifyShardRequest)(nil),      // 100: mortise.placement.v1.VerifyShardRequest
+	(*VerifyShardResponse)(nil),     // 101: mortise.placement.v1.VerifyShardResponse
+	nil,                             // 102: mortise.placement.v1.Map.SurplusEntry
+	(*Lineage)(nil),                 // 103: mortise.placement.v1.Lineage
+	(*Issuer)(nil),                  // 104: mortise.placement.v1.Issuer
+	(*Identity)(nil),                // 105: mortise.placement.v1.Identity
+	(*Quota)(nil),                   // 106: mortise.placement.v1.Quota
+	(*ClaimMatch)(nil),              // 107: mortise.placement.v1.ClaimMatch
+	(*Policy)(nil),                  // 108: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 109: mortise.placement.v1.Quotas
+	(*GatewayStatus)(nil),           // 110: mortise.placement.v1.GatewayStatus
+	(*ProcessStatus)(nil),           // 111: mortise.placement.v1.ProcessStatus
+	(*Link)(nil),                    // 112: mortise.placement.v1.Link
+	(*Stranger)(nil),                // 113: mortise.placement.v1.Stranger
+	(*Fork)(nil),                    // 114: mortise.placement.v1.Fork
+	(*Refusal)(nil),                 // 115: mortise.placement.v1.Refusal
+	(*Slowness)(nil),                // 116: mortise.placement.v1.Slowness
+	(*Certificate)(nil),             // 117: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 118: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 119: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 120: mortise.placement.v1.FullResource
+	(*ResourceUsage)(nil),           // 121: mortise.placement.v1.ResourceUsage
+	(*ReplicaHash)(nil),             // 122: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 123: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 124: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 125: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 126: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 127: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 128: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 129: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 130: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	95,  // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
-	11,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	15,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	19,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	12,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	13,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
-	8,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
-	7,   // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	11,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
-	94,  // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
-	13,  // 10: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
-	10,  // 11: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	96,  // 12: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	97,  // 13: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	14,  // 14: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	9,   // 15: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
-	0,   // 16: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,   // 17: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,   // 18: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	17,  // 19: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	17,  // 20: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	18,  // 21: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	16,  // 22: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	21,  // 23: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	34,  // 24: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	34,  // 25: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	33,  // 26: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	19,  // 27: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	8,   // 28: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	37,  // 29: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	38,  // 30: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	40,  // 31: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	41,  // 32: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	19,  // 33: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	39,  // 34: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	43,  // 35: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	46,  // 36: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	47,  // 37: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	48,  // 38: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	13,  // 39: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	33,  // 40: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	6,   // 41: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 42: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 43: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 44: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	60,  // 45: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	58,  // 46: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	58,  // 47: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	59,  // 48: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	98,  // 49: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	3,   // 50: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,   // 51: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	62,  // 52: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	63,  // 53: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	99,  // 54: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	100, // 55: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	101, // 56: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	102, // 57: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
-	103, // 58: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
-	98,  // 59: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	104, // 60: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
-	105, // 61: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	106, // 62: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	107, // 63: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	108, // 64: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	109, // 65: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	61,  // 66: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	64,  // 67: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	14,  // 68: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	70,  // 69: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	89,  // 70: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	71,  // 71: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	72,  // 72: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	69,  // 73: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	13,  // 74: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	12,  // 75: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	76,  // 76: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	77,  // 77: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	78,  // 78: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	78,  // 79: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	75,  // 80: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 81: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	75,  // 82: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 83: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,   // 84: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	8,   // 85: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 86: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	89,  // 87: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,   // 88: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	110, // 89: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	17,  // 90: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	17,  // 91: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	50,  // 92: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	52,  // 93: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	54,  // 94: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	56,  // 95: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	92,  // 96: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	111, // 97: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	112, // 98: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	113, // 99: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	65,  // 100: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	67,  // 101: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	73,  // 102: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	114, // 103: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	79,  // 104: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	81,  // 105: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	83,  // 106: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	85,  // 107: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	87,  // 108: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	90,  // 109: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	45,  // 110: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	20,  // 111: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	23,  // 112: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	25,  // 113: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	27,  // 114: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	29,  // 115: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	31,  // 116: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	35,  // 117: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	42,  // 118: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	51,  // 119: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	53,  // 120: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	55,  // 121: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	57,  // 122: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	93,  // 123: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	115, // 124: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	116, // 125: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	117, // 126: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	66,  // 127: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	68,  // 128: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	74,  // 129: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	118, // 130: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	80,  // 131: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	82,  // 132: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	84,  // 133: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	86,  // 134: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	88,  // 135: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	91,  // 136: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	49,  // 137: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	22,  // 138: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	24,  // 139: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	26,  // 140: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	28,  // 141: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	30,  // 142: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	32,  // 143: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	36,  // 144: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	44,  // 145: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	119, // [119:146] is the sub-list for method output_type
-	92,  // [92:119] is the sub-list for method input_type
-	92,  // [92:92] is the sub-list for extension type_name
-	92,  // [92:92] is the sub-list for extension extendee
-	0,   // [0:92] is the sub-list for field type_name
+	103, // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
+	16,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	20,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	24,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	17,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	18,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	13,  // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
+	12,  // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
+	16,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
+	102, // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
+	8,   // 10: mortise.placement.v1.Map.teams:type_name -> mortise.placement.v1.Team
+	11,  // 11: mortise.placement.v1.Map.changes:type_name -> mortise.placement.v1.SettingsChange
+	9,   // 12: mortise.placement.v1.Team.keys:type_name -> mortise.placement.v1.SettingKey
+	0,   // 13: mortise.placement.v1.SettingKey.kind:type_name -> mortise.placement.v1.SettingKind
+	9,   // 14: mortise.placement.v1.Setting.key:type_name -> mortise.placement.v1.SettingKey
+	8,   // 15: mortise.placement.v1.Setting.team:type_name -> mortise.placement.v1.Team
+	104, // 16: mortise.placement.v1.Setting.issuer:type_name -> mortise.placement.v1.Issuer
+	105, // 17: mortise.placement.v1.Setting.identity:type_name -> mortise.placement.v1.Identity
+	106, // 18: mortise.placement.v1.Setting.quota:type_name -> mortise.placement.v1.Quota
+	24,  // 19: mortise.placement.v1.Setting.pin:type_name -> mortise.placement.v1.Pin
+	107, // 20: mortise.placement.v1.Setting.claim:type_name -> mortise.placement.v1.ClaimMatch
+	10,  // 21: mortise.placement.v1.SettingsChange.undo:type_name -> mortise.placement.v1.Setting
+	18,  // 22: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	15,  // 23: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	108, // 24: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	109, // 25: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	19,  // 26: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	14,  // 27: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	1,   // 28: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	2,   // 29: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	3,   // 30: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	22,  // 31: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	22,  // 32: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	23,  // 33: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	21,  // 34: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	26,  // 35: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	39,  // 36: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	39,  // 37: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	38,  // 38: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	24,  // 39: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	13,  // 40: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 41: mortise.placement.v1.ClusterExport.teams:type_name -> mortise.placement.v1.Team
+	42,  // 42: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	43,  // 43: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	45,  // 44: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	46,  // 45: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	24,  // 46: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	44,  // 47: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	48,  // 48: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	51,  // 49: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	52,  // 50: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	53,  // 51: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	18,  // 52: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	38,  // 53: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	7,   // 54: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 55: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 56: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 57: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	65,  // 58: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	63,  // 59: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	63,  // 60: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	64,  // 61: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	110, // 62: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	4,   // 63: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	5,   // 64: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	67,  // 65: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	68,  // 66: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	111, // 67: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	112, // 68: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	113, // 69: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	114, // 70: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
+	115, // 71: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
+	110, // 72: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	116, // 73: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	117, // 74: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	118, // 75: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	119, // 76: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	120, // 77: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	121, // 78: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	66,  // 79: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	69,  // 80: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	19,  // 81: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	75,  // 82: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	97,  // 83: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	76,  // 84: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	77,  // 85: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	74,  // 86: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	18,  // 87: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	17,  // 88: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	81,  // 89: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	82,  // 90: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	83,  // 91: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	83,  // 92: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	80,  // 93: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	80,  // 94: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	80,  // 95: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	80,  // 96: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	1,   // 97: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	13,  // 98: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	13,  // 99: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	89,  // 100: mortise.placement.v1.ChangeSettingsRequest.edits:type_name -> mortise.placement.v1.SettingEdit
+	10,  // 101: mortise.placement.v1.SettingEdit.setting:type_name -> mortise.placement.v1.Setting
+	39,  // 102: mortise.placement.v1.ChangeSettingsResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	97,  // 103: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	6,   // 104: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	122, // 105: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	22,  // 106: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	22,  // 107: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	55,  // 108: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	57,  // 109: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	59,  // 110: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	61,  // 111: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	100, // 112: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	123, // 113: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	124, // 114: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	125, // 115: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	70,  // 116: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	72,  // 117: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	78,  // 118: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	126, // 119: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	84,  // 120: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	86,  // 121: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	88,  // 122: mortise.placement.v1.PlacementService.ChangeSettings:input_type -> mortise.placement.v1.ChangeSettingsRequest
+	91,  // 123: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	93,  // 124: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	95,  // 125: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	98,  // 126: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	50,  // 127: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	25,  // 128: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	28,  // 129: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	30,  // 130: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	32,  // 131: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	34,  // 132: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	36,  // 133: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	40,  // 134: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	47,  // 135: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	56,  // 136: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	58,  // 137: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	60,  // 138: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	62,  // 139: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	101, // 140: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	127, // 141: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	128, // 142: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	129, // 143: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	71,  // 144: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	73,  // 145: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	79,  // 146: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	130, // 147: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	85,  // 148: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	87,  // 149: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	90,  // 150: mortise.placement.v1.PlacementService.ChangeSettings:output_type -> mortise.placement.v1.ChangeSettingsResponse
+	92,  // 151: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	94,  // 152: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	96,  // 153: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	99,  // 154: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	54,  // 155: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	27,  // 156: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	29,  // 157: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	31,  // 158: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	33,  // 159: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	35,  // 160: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	37,  // 161: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	41,  // 162: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	49,  // 163: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	136, // [136:164] is the sub-list for method output_type
+	108, // [108:136] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -8039,23 +8910,33 @@ func file_mortise_placement_v1_placement_proto_init() {
 	file_mortise_placement_v1_lineage_proto_init()
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
-	file_mortise_placement_v1_placement_proto_msgTypes[14].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[39].OneofWrappers = []any{
+	file_mortise_placement_v1_placement_proto_msgTypes[3].OneofWrappers = []any{
+		(*Setting_Team)(nil),
+		(*Setting_Issuer)(nil),
+		(*Setting_Identity)(nil),
+		(*Setting_Quota)(nil),
+		(*Setting_Pin)(nil),
+		(*Setting_Claim)(nil),
+		(*Setting_Listed)(nil),
+	}
+	file_mortise_placement_v1_placement_proto_msgTypes[18].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[43].OneofWrappers = []any{
 		(*StartMigrationRequest_Split)(nil),
 		(*StartMigrationRequest_Merge)(nil),
 		(*StartMigrationRequest_Isolate)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
 	file_mortise_placement_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[65].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[75].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[48].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[69].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[79].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[81].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   89,
+			NumEnums:      7,
+			NumMessages:   96,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

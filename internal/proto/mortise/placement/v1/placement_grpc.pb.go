@@ -35,6 +35,7 @@ const (
 	PlacementService_GetUsage_FullMethodName        = "/mortise.placement.v1.PlacementService/GetUsage"
 	PlacementService_SetNodeState_FullMethodName    = "/mortise.placement.v1.PlacementService/SetNodeState"
 	PlacementService_UpdateSettings_FullMethodName  = "/mortise.placement.v1.PlacementService/UpdateSettings"
+	PlacementService_ChangeSettings_FullMethodName  = "/mortise.placement.v1.PlacementService/ChangeSettings"
 	PlacementService_MoveReplica_FullMethodName     = "/mortise.placement.v1.PlacementService/MoveReplica"
 	PlacementService_CancelOperator_FullMethodName  = "/mortise.placement.v1.PlacementService/CancelOperator"
 	PlacementService_PlanBalance_FullMethodName     = "/mortise.placement.v1.PlacementService/PlanBalance"
@@ -94,6 +95,9 @@ type PlacementServiceClient interface {
 	// UpdateSettings replaces sections of Map.settings; GetMap reads them. It returns once the change is committed.
 	// Each gateway applies it when it receives the new map.
 	UpdateSettings(ctx context.Context, in *UpdateSettingsRequest, opts ...grpc.CallOption) (*UpdateSettingsResponse, error)
+	// ChangeSettings applies all of its edits or none, and returns once the change is committed. Edits of different
+	// settings do not conflict. It needs cluster version 2.
+	ChangeSettings(ctx context.Context, in *ChangeSettingsRequest, opts ...grpc.CallOption) (*ChangeSettingsResponse, error)
 	// MoveReplica moves a shard's replica from one node to another. It returns when
 	// the operator is recorded.
 	MoveReplica(ctx context.Context, in *MoveReplicaRequest, opts ...grpc.CallOption) (*MoveReplicaResponse, error)
@@ -294,6 +298,16 @@ func (c *placementServiceClient) UpdateSettings(ctx context.Context, in *UpdateS
 	return out, nil
 }
 
+func (c *placementServiceClient) ChangeSettings(ctx context.Context, in *ChangeSettingsRequest, opts ...grpc.CallOption) (*ChangeSettingsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeSettingsResponse)
+	err := c.cc.Invoke(ctx, PlacementService_ChangeSettings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementServiceClient) MoveReplica(ctx context.Context, in *MoveReplicaRequest, opts ...grpc.CallOption) (*MoveReplicaResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MoveReplicaResponse)
@@ -468,6 +482,9 @@ type PlacementServiceServer interface {
 	// UpdateSettings replaces sections of Map.settings; GetMap reads them. It returns once the change is committed.
 	// Each gateway applies it when it receives the new map.
 	UpdateSettings(context.Context, *UpdateSettingsRequest) (*UpdateSettingsResponse, error)
+	// ChangeSettings applies all of its edits or none, and returns once the change is committed. Edits of different
+	// settings do not conflict. It needs cluster version 2.
+	ChangeSettings(context.Context, *ChangeSettingsRequest) (*ChangeSettingsResponse, error)
 	// MoveReplica moves a shard's replica from one node to another. It returns when
 	// the operator is recorded.
 	MoveReplica(context.Context, *MoveReplicaRequest) (*MoveReplicaResponse, error)
@@ -560,6 +577,9 @@ func (UnimplementedPlacementServiceServer) SetNodeState(context.Context, *SetNod
 }
 func (UnimplementedPlacementServiceServer) UpdateSettings(context.Context, *UpdateSettingsRequest) (*UpdateSettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateSettings not implemented")
+}
+func (UnimplementedPlacementServiceServer) ChangeSettings(context.Context, *ChangeSettingsRequest) (*ChangeSettingsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeSettings not implemented")
 }
 func (UnimplementedPlacementServiceServer) MoveReplica(context.Context, *MoveReplicaRequest) (*MoveReplicaResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method MoveReplica not implemented")
@@ -866,6 +886,24 @@ func _PlacementService_UpdateSettings_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PlacementService_ChangeSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeSettingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).ChangeSettings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_ChangeSettings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).ChangeSettings(ctx, req.(*ChangeSettingsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _PlacementService_MoveReplica_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MoveReplicaRequest)
 	if err := dec(in); err != nil {
@@ -1158,6 +1196,10 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateSettings",
 			Handler:    _PlacementService_UpdateSettings_Handler,
+		},
+		{
+			MethodName: "ChangeSettings",
+			Handler:    _PlacementService_ChangeSettings_Handler,
 		},
 		{
 			MethodName: "MoveReplica",

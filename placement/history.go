@@ -1,0 +1,173 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"google.golang.org/protobuf/proto"
+)
+
+// Limits of Map.changes. The newest change is kept whatever its size.
+const (
+	MaxChanges      = 1000
+	MaxChangesBytes = 1 << 20
+)
+
+// Revision returns the generation from which the settings of m have been unchanged.
+func Revision(m *placementv1.Map) uint64 {
+	if n := len(m.GetChanges()); n > 0 {
+		return m.Changes[n-1].Generation
+	}
+	return max(1, m.GetChangesSince())
+}
+
+// ChangeOf returns the change of settings that the request has made in m, or nil.
+func (r Request) ChangeOf(m *placementv1.Map) *placementv1.SettingsChange {
+	return find(m.GetChanges(), func(c *placementv1.SettingsChange) bool { return r.ID != 0 && c.RequestId == r.ID })
+}
+
+// recordChange extends the history if the entry, of whatever kind, has changed a setting of old. m must have its new
+// generation.
+func (m *mutableMap) recordChange(old *placementv1.Map, e *placementv1.Command) {
+	if VersionOf(old) < TeamsVersion {
+		if VersionOf(m.Map) >= TeamsVersion {
+			m.ChangesSince, m.AdminsVersion = m.Generation, m.Settings.GetVersion()
+		}
+		return
+	}
+	if m.Settings == old.Settings && slices.Equal(m.Pins, old.Pins) && slices.Equal(m.Teams, old.Teams) {
+		return
+	}
+	c := &placementv1.SettingsChange{Generation: m.Generation, UnixMs: e.UnixMs, RequestId: e.RequestId}
+	for _, d := range diffSettings(m.Map, old) {
+		c.Undo = append(c.Undo, d.after())
+		if d.Key.Kind == KindIssuer || d.Key.IsRevocation() || isAdmin(d.Old) || isAdmin(d.New) {
+			m.AdminsVersion = m.Settings.GetVersion()
+		}
+	}
+	if len(c.Undo) == 0 {
+		return
+	}
+	request := commandOf(e)
+	if promotion := e.GetPromotePin(); promotion != nil {
+		request, c.Promotion = promotion.Request, true
+	}
+	if q, ok := request.(interface {
+		GetActor() string
+		GetReason() string
+	}); ok {
+		c.Actor, c.Reason = q.GetActor(), q.GetReason()
+	}
+	first, bytes := len(m.Changes), proto.Size(c)
+	for ; first > 0 && len(m.Changes)-first < MaxChanges-1; first-- {
+		bytes += proto.Size(m.Changes[first-1])
+		if bytes > MaxChangesBytes {
+			break
+		}
+	}
+	if first > 0 {
+		m.ChangesSince = m.Changes[first-1].Generation
+	}
+	m.Changes = append(slices.Clone(m.Changes[first:]), c)
+}
+
+// isAdmin reports whether s is an identity that administers the cluster.
+func isAdmin(s *placementv1.Setting) bool {
+	return slices.ContainsFunc(s.GetIdentity().GetGrants(), func(g *placementv1.Grant) bool {
+		return g.GetPrefix() == "" && slices.Contains(g.GetVerbs(), policy.Admin.String())
+	})
+}
+
+// changesAfter returns the recorded changes with a higher generation, oldest first.
+func changesAfter(m *placementv1.Map, generation uint64) []*placementv1.SettingsChange {
+	i := len(m.Changes)
+	for i > 0 && m.Changes[i-1].Generation > generation {
+		i--
+	}
+	return m.Changes[i:]
+}
+
+// lastChangeOf returns the newest change of a setting after a generation, and the setting's state before that change.
+// Both are nil if the history has no such change.
+func lastChangeOf(m *placementv1.Map, k Key, after uint64) (*placementv1.SettingsChange, *placementv1.Setting) {
+	for _, c := range slices.Backward(changesAfter(m, after)) {
+		if s := find(c.Undo, func(s *placementv1.Setting) bool { return KeyOf(s.Key) == k }); s != nil {
+			return c, s
+		}
+	}
+	return nil, nil
+}
+
+// checkSeen returns an error that wraps ErrStale unless the history shows that the setting of each conditional edit is
+// as its author has seen it.
+func checkSeen(m *placementv1.Map, edits []*placementv1.SettingEdit) error {
+	oldest := m.Generation
+	for _, e := range edits {
+		oldest = min(oldest, cmp.Or(e.Seen, oldest))
+	}
+	last := make(map[Key]*placementv1.SettingsChange)
+	for _, c := range changesAfter(m, oldest) {
+		for _, s := range c.Undo {
+			last[KeyOf(s.Key)] = c
+		}
+	}
+	for _, e := range edits {
+		k := KeyOf(e.Setting.Key)
+		switch c := last[k]; {
+		case e.Seen == 0:
+		case e.Seen > m.Generation:
+			return fmt.Errorf("%w: the %v was read at revision %d, which this cluster has not reached", ErrStale, k,
+				e.Seen)
+		case c.GetGeneration() > e.Seen:
+			when := ""
+			if c.UnixMs != 0 {
+				when = " at " + time.UnixMilli(c.UnixMs).UTC().Format(time.RFC3339)
+			}
+			return fmt.Errorf("%w: %s changed the %v%s, in revision %d", ErrStale, cmp.Or(c.Actor, "the balancer"), k,
+				when, c.Generation)
+		case e.Seen < m.ChangesSince:
+			return fmt.Errorf("%w: the %v was read at revision %d, but the history begins at revision %d", ErrStale, k,
+				e.Seen, m.ChangesSince)
+		}
+	}
+	return nil
+}
+
+// History returns the recorded changes with their differences, newest first. m must have its policy.
+func History(m *placementv1.Map) iter.Seq2[*placementv1.SettingsChange, []Difference] {
+	return func(yield func(*placementv1.SettingsChange, []Difference) bool) {
+		state, owners := IndexSettings(m), Owners(m)
+		for _, c := range slices.Backward(m.GetChanges()) {
+			diffs := make([]Difference, len(c.Undo))
+			for i, s := range c.Undo {
+				k := KeyOf(s.Key)
+				if s.Value == nil {
+					s = nil
+				}
+				diffs[i] = Difference{Key: k, Old: s, New: state[k], Team: teamOf(k, owners[k])}
+				state[k] = s
+			}
+			for _, d := range diffs {
+				for _, k := range d.New.GetTeam().GetKeys() {
+					delete(owners, KeyOf(k))
+				}
+			}
+			for _, d := range diffs {
+				for _, k := range d.Old.GetTeam().GetKeys() {
+					owners[KeyOf(k)] = d.Key.Name
+				}
+			}
+			for i, d := range diffs {
+				diffs[i].Team = cmp.Or(d.Team, owners[d.Key])
+			}
+			if !yield(c, diffs) {
+				return
+			}
+		}
+	}
+}
