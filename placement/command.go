@@ -42,6 +42,8 @@ func (m *mutableMap) apply(c Command) (changed bool, err error) {
 		return m.cancelOperator(c)
 	case *placementv1.UpdateSettingsRequest:
 		return m.updateSettings(c)
+	case *placementv1.ChangeSettingsRequest:
+		return m.changeSettings(c)
 	case *placementv1.BeginMigrationCommand:
 		return m.beginMigration(c)
 	case *placementv1.RecordMigrationCommand:

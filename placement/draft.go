@@ -116,10 +116,9 @@ func (d *draft) policy(old *placementv1.Policy) *placementv1.Policy {
 // settings returns the successor of old, which may be nil. It shares the unchanged sections with old, and is old if
 // there are no others. The draft must not be edited afterwards.
 func (d *draft) settings(old *placementv1.Settings) *placementv1.Settings {
-	next := &placementv1.Settings{
-		Version: old.GetVersion() + 1, Policy: d.policy(old.GetPolicy()), Quotas: old.GetQuotas(),
-		StrictOnly: old.GetStrictOnly(), Balance: old.GetBalance(), Display: old.GetDisplay(),
-	}
+	next := shallowCopy(old)
+	next.Version++
+	next.Policy = d.policy(next.Policy)
 	if !slices.Equal(d.quotas, next.Quotas.GetQuotas()) {
 		next.Quotas = nil
 		if len(d.quotas) > 0 {

@@ -15,7 +15,7 @@ import (
 func Export(m *placementv1.Map, nodes []*placementv1.NodeStatus, now time.Time) *placementv1.ClusterExport {
 	e := &placementv1.ClusterExport{
 		ClusterId: m.ClusterId, ClusterVersion: VersionOf(m), ExportedUnixMs: uint64(now.UnixMilli()),
-		TokenLead: TokenLead(TokenBound(m, now), now), Pins: m.Pins, Settings: m.Settings,
+		TokenLead: TokenLead(TokenBound(m, now), now), Pins: m.Pins, Settings: m.Settings, Teams: m.Teams,
 	}
 	for _, n := range m.Nodes {
 		e.NodeAddresses = append(e.NodeAddresses, n.Address)
@@ -28,6 +28,21 @@ func Export(m *placementv1.Map, nodes []*placementv1.NodeStatus, now time.Time) 
 	return e
 }
 
+// WithoutPolicy returns m without what only admins of the cluster may read: the access policy, the teams, and the
+// history, which has earlier policies. The result shares memory with m, which may be nil.
+func WithoutPolicy(m *placementv1.Map) *placementv1.Map {
+	if m.GetSettings().GetPolicy() == nil && len(m.GetTeams())+len(m.GetChanges()) == 0 {
+		return m
+	}
+	m = shallowCopy(m)
+	m.Teams, m.Changes = nil, nil
+	if m.Settings != nil {
+		m.Settings = shallowCopy(m.Settings)
+		m.Settings.Policy = nil
+	}
+	return m
+}
+
 // SuccessorTokenFloor returns a number above all fencing tokens that the exported cluster has issued until now, before
 // or after the export. See docs/internals/recovery.md.
 func SuccessorTokenFloor(e *placementv1.ClusterExport, now time.Time) uint64 {
@@ -35,8 +50,8 @@ func SuccessorTokenFloor(e *placementv1.ClusterExport, now time.Time) uint64 {
 	return min(clock, MaxClockToken) + min(e.TokenLead, MaxClockToken) + 1
 }
 
-// Import returns the initial map m with the pins and settings of an exported cluster. The planner then migrates the
-// pinned names to their regions. The replica count of m is kept, and a pause of the balancer is not inherited. The
+// Import returns the initial map m with the pins, settings and teams of an exported cluster. The planner then migrates
+// the pinned names to their regions. The replica count of m is kept, and a pause of the balancer is not inherited. The
 // error wraps a *RuleError.
 func Import(m *placementv1.Map, e *placementv1.ClusterExport) (*placementv1.Map, error) {
 	switch {
@@ -45,11 +60,11 @@ func Import(m *placementv1.Map, e *placementv1.ClusterExport) (*placementv1.Map,
 	case e.ClusterVersion > MaxClusterVersion:
 		return nil, ruleErrorf("cluster_version", "of the export is %d, but this build supports only up to %d",
 			e.ClusterVersion, MaxClusterVersion)
-	case hasUnknownFields(e.Settings):
+	case hasUnknownFields(&placementv1.Map{Settings: e.Settings, Teams: e.Teams}):
 		return nil, &RuleError{"settings", "has fields that this server does not know"}
 	}
 	next := edit(m)
-	next.PredecessorId, next.Pins = e.ClusterId, slices.Clone(e.Pins)
+	next.PredecessorId, next.Pins, next.Teams = e.ClusterId, slices.Clone(e.Pins), slices.Clone(e.Teams)
 	for i, p := range e.Pins {
 		if !hasNodes(m, p.GetRegion()) {
 			return nil, ruleErrorf("pins", "must name regions that have nodes; %q, the home of prefix %q, has none: "+

@@ -114,6 +114,26 @@ func MisplacedAmong(m *placementv1.Map, names shard.Selector) []Misplaced {
 	return slices.DeleteFunc(out, func(x Misplaced) bool { return len(x.Names) == 0 })
 }
 
+// NewlyMisplaced is like [MisplacedNames] for next, without the names that were already due to move to the same Home
+// in m.
+func NewlyMisplaced(m, next *placementv1.Map) []Misplaced {
+	earlier := make(map[uint32][]Misplaced)
+	for _, x := range MisplacedNames(m) {
+		earlier[x.Shard] = append(earlier[x.Shard], x)
+	}
+	out := MisplacedNames(next)
+	for i, x := range out {
+		for _, old := range earlier[x.Shard] {
+			if SameHome(old.Pin, x.Pin) && slices.ContainsFunc(old.Names, func(s shard.Selector) bool {
+				return slices.ContainsFunc(out[i].Names, s.Overlaps)
+			}) {
+				out[i].Names = shard.WithoutAll(out[i].Names, old.Names)
+			}
+		}
+	}
+	return slices.DeleteFunc(out, func(x Misplaced) bool { return len(x.Names) == 0 })
+}
+
 // PinnedNames returns the names that the pin of prefix governs, or false if there is no such pin.
 func PinnedNames(m *placementv1.Map, prefix string) (shard.Selector, bool) {
 	i := slices.IndexFunc(m.GetPins(), func(p *placementv1.Pin) bool { return p.Prefix == prefix })

@@ -109,9 +109,10 @@ func change(m *placementv1.Map, c Command, withoutProposer bool) (*placementv1.M
 		next.updateSurplus(m.Nodes)
 	}
 	next.Generation++
+	next.recordChange(m, entryOf(c))
 	// Validate catches violations that the command did not check. It is deterministic, so all replicas reject
 	// alike.
-	if err := Validate(next.Map); err != nil {
+	if err := validate(next.Map, m); err != nil {
 		return m, err
 	}
 	return next.Map, nil

@@ -17,15 +17,21 @@ type mutableMap struct {
 }
 
 func edit(m *placementv1.Map) *mutableMap {
-	next := new(placementv1.Map)
-	for field, value := range m.ProtoReflect().Range {
-		next.ProtoReflect().Set(field, value)
-	}
+	next := shallowCopy(m)
 	next.Nodes, next.Shards, next.Pins = slices.Clone(m.Nodes), slices.Clone(m.Shards), slices.Clone(m.Pins)
 	next.Operators, next.Migrations = slices.Clone(m.Operators), slices.Clone(m.Migrations)
 	next.AbsentNodes = slices.Clone(m.AbsentNodes)
-	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
 	return &mutableMap{Map: next}
+}
+
+// shallowCopy returns a message that shares the values of all its fields with m.
+func shallowCopy[M proto.Message](m M) M {
+	dst := m.ProtoReflect().New()
+	for field, value := range m.ProtoReflect().Range {
+		dst.Set(field, value)
+	}
+	dst.SetUnknown(m.ProtoReflect().GetUnknown())
+	return dst.Interface().(M)
 }
 
 // node returns a mutable copy of the node, or nil.

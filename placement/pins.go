@@ -12,6 +12,15 @@ import (
 // setPin sets the home region and the survival goal of a prefix. The planner then migrates the names, even if an
 // earlier attempt was blocked.
 func (m *mutableMap) setPin(c *placementv1.SetPinRequest) (bool, error) {
+	changed, err := m.putPin(c)
+	if err != nil {
+		return false, err
+	}
+	return changed, validatePins(m.Map, nil)
+}
+
+// putPin is setPin without the validation of the resulting pins.
+func (m *mutableMap) putPin(c *placementv1.SetPinRequest) (bool, error) {
 	for i, region := range append([]string{c.Region}, c.Fallbacks.GetRegions()...) {
 		if field := [...]string{"region", "fallbacks"}[min(i, 1)]; !hasNodes(m.Map, region) {
 			return false, ruleErrorf(field, "must be a region that has nodes; %.64q has none", region)
@@ -51,7 +60,7 @@ func (m *mutableMap) setPin(c *placementv1.SetPinRequest) (bool, error) {
 		p.Automatic = *c.Automatic
 	}
 	p.Region, p.Actor, p.Reason, p.BlockedReason = c.Region, c.Actor, c.Reason, ""
-	return !known || !proto.Equal(old, p), validatePins(m.Map, nil)
+	return !known || !proto.Equal(old, p), nil
 }
 
 func (m *mutableMap) removePin(c *placementv1.RemovePinRequest) (bool, error) {

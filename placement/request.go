@@ -3,6 +3,7 @@ package placement
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -67,7 +68,11 @@ func subjectOf(c Command) (subject string, conflicts bool) {
 // is retried, and only if no other request has changed its subject since the admin read the map.
 func (m *mutableMap) applyEntry(e *placementv1.Command) (bool, error) {
 	c, r := commandOf(e), Request{e.RequestId, e.SeenGeneration}
-	if r.ID == 0 || e.GetAddFirstShard() != nil { // the latter only prepares the requested change
+	if e.GetChangeSettings() != nil && r.ChangeOf(m.Map) != nil {
+		return false, nil
+	}
+	// AddFirstShard only prepares the requested change, and ChangeSettings has its record in Map.changes.
+	if r.ID == 0 || e.GetAddFirstShard() != nil || e.GetChangeSettings() != nil {
 		return m.apply(c)
 	}
 	name, conflicts := subjectOf(c)
@@ -79,6 +84,10 @@ func (m *mutableMap) applyEntry(e *placementv1.Command) (bool, error) {
 			return false, nil
 		}
 		overtaken = overtaken || a.Subject == record.Subject && a.Generation > r.Seen
+	}
+	if prefix, isPin := strings.CutPrefix(name, "pin "); isPin && r.Seen != 0 {
+		later, _ := lastChangeOf(m.Map, Key{KindPin, prefix}, r.Seen)
+		overtaken = overtaken || later.GetActor() != "" || r.Seen < m.ChangesSince
 	}
 	changed, err := m.apply(c)
 	switch {

@@ -73,7 +73,9 @@ func (k Key) Compare(o Key) int {
 func (k Key) IsRevocation() bool { return k.Kind >= KindRevokedKey && k.Kind <= KindRevokedClaim }
 
 // InPolicy reports whether the setting is part of the access policy.
-func (k Key) InPolicy() bool { return k.Kind == KindIssuer || k.Kind == KindIdentity || k.IsRevocation() }
+func (k Key) InPolicy() bool {
+	return k.Kind == KindIssuer || k.Kind == KindIdentity || k.IsRevocation()
+}
 
 func quotaKey(q *placementv1.Quota) Key {
 	switch q.GetScope() {

@@ -16,10 +16,14 @@ import (
 
 // Limits of the cluster-wide settings.
 const (
-	// MaxSettingsUpdateBytes bounds the encoded sections of one UpdateSettings, so that it fits in a command.
+	// MaxSettingsUpdateBytes bounds the encoded sections of one UpdateSettings, and the edits of one ChangeSettings,
+	// so that they fit in a command.
 	MaxSettingsUpdateBytes = MaxCommandBytes - 4<<10
-	// MaxStrictOnlyPatterns bounds the patterns, because every fast acquire is matched against all of them.
-	MaxStrictOnlyPatterns = 256
+	// MaxSettingsBytes bounds the encoded settings and teams, so that a map with its history fits in one message.
+	MaxSettingsBytes = 8 << 20
+	// MaxStrictOnlyPatterns bounds the strict-only patterns from TeamsVersion.
+	MaxStrictOnlyPatterns   = 8192
+	maxStrictOnlyPatternsV1 = 256
 	// maxClusterNameBytes allows for the name of a Kubernetes object.
 	maxClusterNameBytes = 63
 )
@@ -63,32 +67,40 @@ func (m *mutableMap) updateSettings(c *placementv1.UpdateSettingsRequest) (bool,
 	return true, nil
 }
 
-// validateSettings checks every section. s and its sections may be nil.
-func validateSettings(s *placementv1.Settings) error {
-	return cmp.Or(
-		CheckStrictOnly(s.GetStrictOnly().GetPatterns()),
-		checkPolicy(s.GetPolicy()),
-		checkQuotas(s.GetQuotas()),
-		checkDisplay(s.GetDisplay()),
-		checkBalance(s.GetBalance()),
-	)
-}
-
-func checkPolicy(doc *placementv1.Policy) error {
-	if doc == nil {
+// validateSettings checks the teams and the sections of m, except those that it shares with earlier.
+func validateSettings(m, earlier *placementv1.Map) error {
+	s, known := m.Settings, earlier.GetSettings()
+	sameTeams := slices.Equal(m.Teams, earlier.GetTeams())
+	if s == known && sameTeams {
 		return nil
 	}
-	if _, err := policy.Compile(doc); err != nil {
-		return ruleErrorf("policy", "is invalid: %v", err)
+	patterns, capacity := MaxStrictOnlyPatterns, quota.CapacityV2
+	if VersionOf(m) < TeamsVersion {
+		patterns, capacity = maxStrictOnlyPatternsV1, quota.CapacityV1
+	} else if size := proto.Size(&placementv1.Map{Settings: s, Teams: m.Teams}); size > MaxSettingsBytes {
+		return ruleErrorf("settings", "must have at most %d bytes with the teams, got %d", MaxSettingsBytes, size)
 	}
-	return nil
-}
-
-func checkQuotas(quotas *placementv1.Quotas) error {
-	if err := quota.Validate(quotas, quota.CapacityV1); err != nil {
-		return ruleErrorf("quotas", "must be valid: %v", err)
+	if s.GetStrictOnly() != known.GetStrictOnly() {
+		if err := checkStrictOnly(s.GetStrictOnly().GetPatterns(), patterns); err != nil {
+			return err
+		}
 	}
-	return nil
+	if doc := s.GetPolicy(); doc != nil && doc != known.GetPolicy() {
+		if _, err := policy.Compile(doc); err != nil {
+			return ruleErrorf("policy", "is invalid: %v", err)
+		}
+	}
+	if s.GetQuotas() != known.GetQuotas() {
+		if err := quota.Validate(s.GetQuotas(), capacity); err != nil {
+			return ruleErrorf("quotas", "must be valid: %v", err)
+		}
+	}
+	if !sameTeams {
+		if err := validateTeams(m); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(checkDisplay(s.GetDisplay()), checkBalance(s.GetBalance()))
 }
 
 func checkDisplay(d *placementv1.Display) error {
@@ -113,16 +125,22 @@ func ClusterName(m *placementv1.Map) string {
 
 // CheckStrictOnly returns a *RuleError unless patterns is a valid list of strict-only patterns.
 func CheckStrictOnly(patterns []string) error {
-	if len(patterns) > MaxStrictOnlyPatterns {
-		return ruleErrorf("strict_only", "must have at most %d patterns, got %d", MaxStrictOnlyPatterns, len(patterns))
+	return checkStrictOnly(patterns, MaxStrictOnlyPatterns)
+}
+
+func checkStrictOnly(patterns []string, limit int) error {
+	if len(patterns) > limit {
+		return ruleErrorf("strict_only", "must have at most %d patterns, got %d", limit, len(patterns))
 	}
-	for i, pattern := range patterns {
+	seen := make(map[string]bool, len(patterns))
+	for _, pattern := range patterns {
 		if bad, ok := errors.AsType[*shard.RuleError](shard.ValidateName(pattern)); ok {
 			return ruleErrorf("strict_only", "pattern %.64q %s", pattern, bad.Rule)
 		}
-		if slices.Contains(patterns[:i], pattern) {
+		if seen[pattern] {
 			return ruleErrorf("strict_only", "must have distinct patterns; %q appears twice", pattern)
 		}
+		seen[pattern] = true
 	}
 	return nil
 }

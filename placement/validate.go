@@ -91,7 +91,11 @@ func checkAddress(field, s string, emptyOK bool) error {
 
 // Validate checks the format of every field and the map's structural invariants (M1 to M10 and M14 in the
 // package comment). The error is a *RuleError.
-func Validate(m *placementv1.Map) error {
+func Validate(m *placementv1.Map) error { return validate(m, nil) }
+
+// validate skips the teams and the sections of the settings that m shares with an earlier, valid map, which may be nil.
+// No cluster version lowers their limits.
+func validate(m, earlier *placementv1.Map) error {
 	if m == nil {
 		return ruleErrorf("map", "is required")
 	}
@@ -137,7 +141,7 @@ func Validate(m *placementv1.Map) error {
 	if err := validateMigrations(m); err != nil {
 		return err
 	}
-	if err := validateSettings(m.Settings); err != nil {
+	if err := validateSettings(m, earlier); err != nil {
 		return err
 	}
 	return validatePins(m, regions)

@@ -43,6 +43,8 @@ func CheckVersion(m *placementv1.Map) error {
 var fieldVersions = map[protoreflect.FullName]uint32{
 	"mortise.placement.v1.RecoverShardCommand.bound": 2,
 	"mortise.placement.v1.PromotePinCommand.bound":   2,
+	"mortise.placement.v1.Command.change_settings":   TeamsVersion,
+	"mortise.placement.v1.Command.unix_ms":           TeamsVersion,
 }
 
 // CheckProposal returns a *RuleError if the leader, whose map is m, must not propose c. It rejects what the cluster
@@ -56,10 +58,14 @@ func CheckProposal(m *placementv1.Map, c Command) error {
 		}
 	})
 	if needed > VersionOf(m) {
-		return ruleErrorf("cluster_version", "must be at least %d for this change, but is %d: see mortise cluster "+
-			"upgrade status", needed, VersionOf(m))
+		return versionError(m, needed)
 	}
-	return nil
+	return checkTeamIdentities(m, entryOf(c).GetUpdateSettings().GetSettings().GetPolicy())
+}
+
+func versionError(m *placementv1.Map, needed uint32) error {
+	return ruleErrorf("cluster_version", "must be at least %d for this change, but is %d: see mortise cluster "+
+		"upgrade status", needed, VersionOf(m))
 }
 
 func (m *mutableMap) finalizeUpgrade(c *placementv1.FinalizeUpgradeCommand) (bool, error) {

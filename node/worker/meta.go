@@ -14,6 +14,10 @@ import (
 // maxQueuedMapProposals bounds the placement commands that wait to be proposed.
 const maxQueuedMapProposals = 256
 
+// maxMetaEntries bounds the entries between two snapshots of the meta shard. Replaying a change of the settings takes
+// time in proportion to all settings, however small the entry is.
+const maxMetaEntries = 1000
+
 // metaMachine is the stateMachine of the meta shard. It has no clock.
 type metaMachine struct{ *placement.Machine }
 

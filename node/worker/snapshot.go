@@ -65,7 +65,11 @@ func (s *snapshotter) due() bool {
 	}
 	jitter := s.group.ID * 7 % 16
 	bytes := min(max(p.Bytes, min(s.fileBytes, maxSnapshotDistance)), s.replicaBytes()*3/4)
-	return s.logBytes >= bytes+bytes/80*int64(jitter) || applied-from >= p.Entries+p.Entries*jitter/80
+	entries := p.Entries
+	if _, isMeta := s.sm.(metaMachine); isMeta {
+		entries = min(entries, maxMetaEntries)
+	}
+	return s.logBytes >= bytes+bytes/80*int64(jitter) || applied-from >= entries+entries*jitter/80
 }
 
 // maybeWrite takes a copy-on-write snapshot, if one is due, and passes it to the host for writing.

@@ -3,7 +3,6 @@ package driver
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -51,7 +50,7 @@ func ErrorOf(rejection error) error {
 	switch {
 	case rejection == nil:
 		return nil
-	case errors.Is(rejection, placement.ErrSettingsChanged), errors.Is(rejection, placement.ErrConflict):
+	case placement.IsConflict(rejection):
 		return status.Error(codes.Aborted, rejection.Error())
 	}
 	return status.Error(codes.InvalidArgument, rejection.Error())

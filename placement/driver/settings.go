@@ -20,6 +20,9 @@ func (d *Driver) UpdateSettings(
 	if earlier != nil {
 		return &placementv1.UpdateSettingsResponse{Settings: before.Settings, MapGeneration: before.Generation}, nil
 	}
+	if err := placement.CheckProposal(before, q); err != nil {
+		return nil, ErrorOf(err)
+	}
 	after, err := placement.Preview(before, q)
 	switch {
 	case err != nil:

@@ -18,6 +18,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
@@ -37,6 +38,8 @@ const (
 	denialInterval = 5 * time.Second
 	// maxFieldRunes bounds each field of a record.
 	maxFieldRunes = 2000
+	// maxListedEdits leaves room in a field for the other parts of a request.
+	maxListedEdits = 18
 )
 
 // auditor writes audit records. It is safe for concurrent use.
@@ -92,6 +95,9 @@ func newRecord(caller api.Caller, p principal, action string, req proto.Message)
 		update.Settings = shallowCopy(update.Settings)
 		update.Settings.Policy = nil
 	}
+	if q, ok := rest.Interface().(*placementv1.ChangeSettingsRequest); ok {
+		r.object, q.Edits, q.SettingsVersion = describeEdits(q.Edits)+" ", nil, nil
+	}
 	if q, ok := rest.Interface().(*placementv1.InitRequest); ok && q.From != nil {
 		if doc := q.From.Settings.GetPolicy(); doc != nil {
 			r.object = describePolicy(doc) + " "
@@ -109,6 +115,26 @@ func newRecord(caller api.Caller, p principal, action string, req proto.Message)
 // describePolicy identifies a policy without its token hashes.
 func describePolicy(doc *placementv1.Policy) string {
 	return fmt.Sprintf("policy %s with %d identities", policy.Digest(doc), len(doc.Identities))
+}
+
+// describeEdits names the first edited settings. It omits their values, which can have token hashes.
+func describeEdits(edits []*placementv1.SettingEdit) string {
+	var parts []string
+	count := 0
+	for _, e := range edits {
+		if e.GetCheckOnly() {
+			continue
+		}
+		verb := "set "
+		if e.GetSetting().GetValue() == nil {
+			verb = "remove "
+		}
+		if count < maxListedEdits {
+			parts = append(parts, fmt.Sprintf("%s%.90v", verb, placement.KeyOf(e.GetSetting().GetKey())))
+		}
+		count++
+	}
+	return fmt.Sprintf("%d edits (%s)", count, strings.Join(parts, ", "))
 }
 
 // completed records the outcome of an audited call. After a timeout or a disconnect the call may have taken effect.
@@ -130,6 +156,8 @@ func (a *auditor) completed(r record, resp proto.Message, err error) {
 			released = append(released, resp.Released)
 		}
 		details["released"] = formatHolds(uint64(len(released)), released, (*lockv1.Holder).GetClient)
+	case *placementv1.ChangeSettingsResponse:
+		details["changed"], details["revision"] = fmt.Sprint(resp.Changed), fmt.Sprint(resp.Revision)
 	case *lockv1.SetLimitResponse:
 		details["previous_limit"] = fmt.Sprint(resp.PreviousLimit)
 	case *lockv1.RevokeSessionResponse:

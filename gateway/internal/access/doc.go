@@ -3,7 +3,8 @@
 //
 //   - snapshot.go, authenticate.go: one version of the settings, and how a credential is resolved to an identity.
 //   - rules.go: the verb that each method requires.
-//   - calls.go, redact.go: the calls that need more than the check of a verb, and the filtering of responses.
+//   - calls.go, change_settings.go: the calls that need more than the check of a verb.
+//   - redact.go: the filtering of responses.
 //   - pass.go: the checks of one request or stream, for as long as the request or stream lasts.
 //   - refresh.go: replacing the JWT of a stream before it expires.
 //   - audit.go: audit records.
@@ -18,5 +19,6 @@
 //	    tenants by default.
 //	A5  A stream has one identity. The stream ends when its credential no longer yields that identity.
 //	A6  A policy is replaced only by compare-and-set against the version of the policy that authorized the caller.
+//	    An edit of the policy takes effect only if the admins, issuers and deny list are those of that version.
 //	A7  A revoked credential has no identity, even if the credential belongs to a superuser.
 package access

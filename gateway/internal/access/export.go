@@ -4,6 +4,7 @@ import (
 	"context"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -28,7 +29,7 @@ func (c call) initCluster(ctx context.Context) (proto.Message, error) {
 		}
 	}
 	return forwardRedacted(ctx, c, func(r *placementv1.InitResponse) *placementv1.InitResponse {
-		r.Map = withoutPolicy(r.Map)
+		r.Map = placement.WithoutPolicy(r.Map)
 		return r
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
@@ -238,6 +239,6 @@ func (s redactedMaps) Context() context.Context { return s.ctx }
 
 func (s redactedMaps) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(&placementv1.WatchMapResponse{
-		Map: withoutPolicy(m.(*placementv1.WatchMapResponse).Map),
+		Map: placement.WithoutPolicy(m.(*placementv1.WatchMapResponse).Map),
 	})
 }

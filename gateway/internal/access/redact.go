@@ -8,6 +8,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/protobuf/proto"
 )
@@ -27,17 +28,6 @@ func forwardRedacted[R proto.Message](ctx context.Context, c call, redact func(R
 	return resp, err
 }
 
-// withoutPolicy returns m without the access policy. It does not modify m, which the gateway shares.
-func withoutPolicy(m *placementv1.Map) *placementv1.Map {
-	if m.GetSettings().GetPolicy() == nil {
-		return m
-	}
-	m = shallowCopy(m)
-	m.Settings = shallowCopy(m.Settings)
-	m.Settings.Policy = nil
-	return m
-}
-
 func shallowCopy[M proto.Message](m M) M {
 	dst := m.ProtoReflect().New()
 	for field, value := range m.ProtoReflect().Range {
@@ -46,14 +36,15 @@ func shallowCopy[M proto.Message](m M) M {
 	return dst.Interface().(M)
 }
 
-// getMap returns the policy only to admins. Without access control it does not, because a policy in the
-// response would be one that this gateway has yet to enforce.
+// getMap returns the policy, the teams and the history only to admins. Without access control it omits them if the map
+// has a policy, which this gateway has yet to enforce.
 func (c call) getMap(ctx context.Context) (proto.Message, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.GetMapResponse) *placementv1.GetMapResponse {
 		if !c.identity.Allows(view, "") {
 			r.Map, r.Restricted = tenantMap(r.Map, c.identity), true
-		} else if !c.snapshot.enforced || !c.identity.Allows(policy.Admin, "") {
-			r.Map = withoutPolicy(r.Map)
+		} else if !c.identity.Allows(policy.Admin, "") ||
+			!c.snapshot.enforced && r.Map.GetSettings().GetPolicy() != nil {
+			r.Map = placement.WithoutPolicy(r.Map)
 		}
 		return r
 	})
@@ -90,7 +81,7 @@ func tenantPin(pin *placementv1.Pin, id *policy.Identity) *placementv1.Pin {
 
 func (c call) clusterStatus(ctx context.Context) (proto.Message, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.ClusterStatusResponse) *placementv1.ClusterStatusResponse {
-		r.Map = withoutPolicy(r.Map)
+		r.Map = placement.WithoutPolicy(r.Map)
 		return r
 	})
 }

@@ -96,6 +96,7 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_TransferLeader_FullMethodName:  adminCluster,
 	placementv1.PlacementService_SetNodeState_FullMethodName:    adminCluster,
 	placementv1.PlacementService_UpdateSettings_FullMethodName:  adminCluster.with(call.updateSettings),
+	placementv1.PlacementService_ChangeSettings_FullMethodName:  adminCluster.with(call.changeSettings),
 	placementv1.PlacementService_MoveReplica_FullMethodName:     adminCluster,
 	placementv1.PlacementService_CancelOperator_FullMethodName:  adminCluster,
 	placementv1.PlacementService_ApplyPlan_FullMethodName:       adminCluster,

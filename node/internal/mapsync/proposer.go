@@ -54,6 +54,9 @@ func (p *Proposer) Propose(ctx context.Context, c placement.Command) (*placement
 	}
 	entry := driver.RequestOf(ctx).Entry(c)
 	entry.Proposer = p.Process
+	if placement.VersionOf(p.Maps.Get()) >= placement.TeamsVersion {
+		entry.UnixMs = time.Now().UnixMilli()
+	}
 	done, err := p.Workers.Call(ctx, worker.Call{Propose: entry})
 	switch {
 	case err != nil:

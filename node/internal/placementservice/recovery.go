@@ -70,7 +70,7 @@ func (a *Service) RecoverShards(
 func (a *Service) checkRecoverable(
 	ctx context.Context, survivors []*placementv1.Survivor,
 ) (*placementv1.Map, error) {
-	st, err := a.ClusterStatus(ctx, nil)
+	st, err := a.collectStatus(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -115,10 +115,20 @@ func (a *Service) WatchMap(
 	}
 }
 
-// ClusterStatus implements PlacementService: it queries every node in the map.
+// ClusterStatus implements PlacementService. Gateways would drop the parts of the map that it omits, and every page of
+// the console makes this call.
 func (a *Service) ClusterStatus(
 	ctx context.Context, _ *placementv1.ClusterStatusRequest,
 ) (*placementv1.ClusterStatusResponse, error) {
+	st, err := a.collectStatus(ctx)
+	if err == nil {
+		st.Map = placement.WithoutPolicy(st.Map)
+	}
+	return st, err
+}
+
+// collectStatus queries every node in the map. The result has the whole map.
+func (a *Service) collectStatus(ctx context.Context) (*placementv1.ClusterStatusResponse, error) {
 	latest, err := a.GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
 	if err != nil {
 		return nil, err
