@@ -82,7 +82,7 @@ func TestUpdateSettingsRejections(t *testing.T) {
 		"must have 1 to 512 bytes": strictOnly(""),
 		"control characters":       strictOnly("a\n"),
 		"appears twice":            strictOnly("a", "b", "a"),
-		"at most 256 patterns":     strictOnly(numbered(257, 3)...),
+		"at most 8192 patterns":    strictOnly(numbered(8193, 4)...),
 		"at most 258048 bytes":     strictOnly(numbered(504, 512)...),
 		"policy is invalid":        {Policy: &placementv1.Policy{Identities: []*placementv1.Identity{{Name: "?"}}}},
 		"does not know":            unknown,

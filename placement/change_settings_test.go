@@ -1,0 +1,475 @@
+package placement
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
+	"google.golang.org/protobuf/proto"
+	"pgregory.net/rapid"
+)
+
+type setting = *placementv1.Setting
+
+func identity(name, prefix string, verbs ...string) setting {
+	return SettingOf(&placementv1.Identity{
+		Name: name, Certificates: []string{"spiffe://example.org/" + name + "/*"},
+		Grants: []*placementv1.Grant{{Prefix: &prefix, Verbs: verbs}},
+	})
+}
+
+func rateQuota(scope quota.Scope, pattern string, rate uint32) setting {
+	return SettingOf(&placementv1.Quota{Scope: scope, Pattern: pattern, Rate: &rate})
+}
+
+func revokedToken(token string) setting {
+	return Listed(Key{KindRevokedToken, policy.HashToken(token).String()})
+}
+
+// owning returns the settings and a team that owns them.
+func owning(name string, all ...setting) []setting {
+	team := &placementv1.Team{Name: name}
+	for _, s := range all {
+		team.Keys = append(team.Keys, s.Key)
+	}
+	return append(all, SettingOf(team))
+}
+
+func teamSettings(name string, rate uint32) []setting {
+	return owning(name, identity(name, name+"/", "acquire", "read"), rateQuota(quota.Client, name, rate),
+		rateQuota(quota.Prefix, name+"/", rate), Listed(Key{KindStrictOnly, name + "/ledger/*"}))
+}
+
+func request(seen uint64, all ...setting) *placementv1.ChangeSettingsRequest {
+	q := &placementv1.ChangeSettingsRequest{Actor: "ann"}
+	for _, s := range all {
+		q.Edits = append(q.Edits, &placementv1.SettingEdit{Setting: s, Seen: seen})
+	}
+	return q
+}
+
+// restoring returns the request that makes the given changes.
+func restoring(m *placementv1.Map, diffs []Difference) *placementv1.ChangeSettingsRequest {
+	return &placementv1.ChangeSettingsRequest{Edits: Edits(diffs, m.Generation), Actor: "ann", AllowOverlap: true}
+}
+
+func wantRejection(t *testing.T, m *Machine, c Command, want string) error {
+	t.Helper()
+	before := proto.CloneOf(m.Map())
+	err := apply(t, m, c).Rejected
+	if _, ok := errors.AsType[*RuleError](err); !ok || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want a rejection with %q", err, want)
+	}
+	if !proto.Equal(before, m.Map()) {
+		t.Errorf("the map has changed, although the command was to be rejected with %q", want)
+	}
+	return err
+}
+
+// describeSettings lists the settings independently of SameSetting and Diff. Only the identities keep their order.
+func describeSettings(m *placementv1.Map, keep func(Key) bool) string {
+	var identities, others []string
+	for _, s := range ListSettings(m) {
+		if k := KeyOf(s.Key); k.Kind == KindIdentity && keep(k) {
+			identities = append(identities, s.String())
+		} else if keep(k) {
+			others = append(others, s.String())
+		}
+	}
+	slices.Sort(others)
+	return strings.Join(append(identities, others...), "\n")
+}
+
+func notRevocation(k Key) bool { return !k.IsRevocation() }
+
+func TestTeamsDoNotConflict(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		m := testMachine(t)
+		names := []string{"a", "b", "c", "d", "e"}
+		for round := range uint32(2) {
+			seen := m.Map().Generation
+			for _, name := range rapid.Permutation(names).Draw(rt, "order") {
+				q := request(seen, teamSettings(name, 10+round)...)
+				if res := apply(t, m, q); !res.Changed {
+					rt.Fatalf("team %s: %v", name, res.Rejected)
+				}
+				if res := apply(t, m, q); res.Changed || res.Rejected != nil {
+					rt.Fatalf("team %s again: changed %t, rejected with %v", name, res.Changed, res.Rejected)
+				}
+			}
+			index := IndexSettings(m.Map())
+			for _, name := range names {
+				for _, s := range teamSettings(name, 10+round) {
+					if !proto.Equal(index[KeyOf(s.Key)], s) {
+						rt.Fatalf("%v was lost", s)
+					}
+				}
+			}
+		}
+	})
+}
+
+func TestStaleEdits(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, teamSettings("a", 1)...))
+	seen := m.Map().Generation
+	entry := Request{}.Entry(request(seen, rateQuota(quota.Client, "a", 2)))
+	entry.UnixMs = time.Date(2030, 1, 31, 12, 0, 0, 0, time.UTC).UnixMilli()
+	must(t, m, entry)
+
+	other := identity("b", "b/", "read")
+	err := wantRejection(t, m, request(seen, other, rateQuota(quota.Client, "a", 3)),
+		`ann changed the client quota "a" at 2030-01-31T12:00:00Z, in revision 3`)
+	if !errors.Is(err, ErrStale) || !IsConflict(err) {
+		t.Errorf("%v is no conflict", err)
+	}
+	checked := request(seen, other, Absent(Key{KindClientQuota, "a"}))
+	checked.Edits[1].CheckOnly = true
+	wantRejection(t, m, checked, "outdated read")
+	wantRejection(t, m, request(99, other), "has not reached")
+	must(t, m, request(seen, other, rateQuota(quota.Client, "a", 2))) // an edit that agrees is not stale
+
+	// The history covers every command, and the commands for pins consult it.
+	seen = m.Map().Generation
+	must(t, m, &placementv1.UpdateSettingsRequest{Settings: strictOnly("x"), Actor: "bob"})
+	wantRejection(t, m, request(seen, Absent(Key{KindStrictOnly, "x"})), "bob changed")
+	must(t, m, request(seen, SettingOf(&placementv1.Pin{Prefix: "a/", Region: "eu"})))
+	wantRejection(t, m, Request{7, seen}.Entry(&placementv1.RemovePinRequest{Prefix: "a/", Actor: "bob"}), "conflicts")
+	must(t, m, Request{8, seen}.Entry(&placementv1.SetPinRequest{Prefix: "b/", Region: "eu", Actor: "bob"}))
+	wantRejection(t, m, request(seen, Absent(Key{KindPin, "b/"})), "bob changed")
+}
+
+func TestRetryAfterLaterChange(t *testing.T) {
+	m := testMachine(t)
+	first := Request{ID: 5}.Entry(request(0, rateQuota(quota.Client, "a", 1)))
+	must(t, m, first)
+	must(t, m, request(0, rateQuota(quota.Client, "a", 2)))
+	if res := apply(t, m, first); res.Changed || res.Rejected != nil || len(res.Map.Requests) > 0 {
+		t.Errorf("changed %t, rejected with %v, requests %v", res.Changed, res.Rejected, res.Map.Requests)
+	}
+}
+
+func TestChangeSettingsRejections(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, teamSettings("a", 1)...))
+	good := rateQuota(quota.Name, "x", 1)
+	misnamed, placed, unanchored := identity("b", "b/", "read"), rateQuota(quota.Name, "y", 1), identity("b", "", "read")
+	misnamed.Key.Name, placed.Before, unanchored.Before = "c", new(""), new("gone")
+	wide := SettingOf(&placementv1.Identity{Name: "b", Certificates: []string{"spiffe://example.org/*"}})
+	for want, all := range map[string][]setting{
+		"known kind":               {nil},
+		"repeat the key":           {good},
+		"matches its key: ident":   {misnamed},
+		"matches its key: pin":     {Listed(Key{KindPin, "p/"})},
+		"only for an identity":     {placed},
+		"which does not exist":     {unanchored},
+		"both a and b list":        owning("b", rateQuota(quota.Client, "a", 1)),
+		"must not own the revok":   owning("b", revokedToken("t")),
+		"team may have letters":    owning("b c"),
+		"policy is ambiguous":      {wide},
+		"verbs must be among":      {identity("b", "b/", "fly")},
+		"revoked.tokens[0]":        {Listed(Key{KindRevokedToken, "a secret"})},
+		"must not contain *":       {rateQuota(quota.Prefix, "b/*", 1)},
+		`pin "b/": region must`:    {SettingOf(&placementv1.Pin{Prefix: "b/", Region: "mars"})},
+		"default pin cannot":       {Absent(Key{KindPin, ""})},
+		"at most 258048 bytes":     {Listed(Key{KindStrictOnly, strings.Repeat("x", MaxSettingsUpdateBytes)})},
+		"strict_only pattern \"\"": {Listed(Key{KindStrictOnly, ""})},
+	} {
+		if err := wantRejection(t, m, request(0, append(all, good)...), want); strings.Contains(fmt.Sprint(err), "secret") {
+			t.Errorf("the message has a token: %v", err)
+		}
+	}
+	allowed := request(0, wide)
+	allowed.AllowOverlap = true
+	must(t, m, allowed)
+
+	replace := &placementv1.UpdateSettingsRequest{Settings: &placementv1.Settings{
+		Policy: &placementv1.Policy{Identities: []*placementv1.Identity{wide.GetIdentity()}},
+	}}
+	if err := CheckProposal(m.Map(), replace); err == nil || !strings.Contains(err.Error(), "belongs to the team a") {
+		t.Errorf("a whole policy without a team's identity: %v", err)
+	}
+}
+
+func TestEquivalentEditsAndWithdrawals(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, identity("a", "a/", "acquire", "read")))
+	must(t, m, request(0, identity("a", "b/", "acquire", "read")))
+	if got := m.Map().Settings.Policy.Identities[0].Withdrawn; !slices.Equal(got, []string{"a/"}) {
+		t.Errorf("withdrawn: %q", got)
+	}
+	if res := apply(t, m, request(1, identity("a", "b/", "read", "acquire"))); res.Changed || res.Rejected != nil {
+		t.Errorf("another order of verbs: changed %t, rejected with %v", res.Changed, res.Rejected)
+	}
+}
+
+// Of two admins that remove each other, the second has been checked against a policy that no longer holds.
+func TestAdminsVersion(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, identity("x", "", "admin"), identity("y", "", "admin")))
+	checkedAt := func(version uint64, all ...setting) Command {
+		q := request(0, all...)
+		q.SettingsVersion = &version
+		return q
+	}
+	must(t, m, checkedAt(1, teamSettings("a", 1)...))
+	must(t, m, checkedAt(1, Absent(Key{KindIdentity, "y"})))
+	wantRejection(t, m, checkedAt(2, Absent(Key{KindIdentity, "x"})), ErrAdminsChanged.Error())
+	must(t, m, checkedAt(3, revokedToken("t")))
+	wantRejection(t, m, checkedAt(3, revokedToken("u")), ErrAdminsChanged.Error())
+}
+
+func TestSettingsAtVersion1(t *testing.T) {
+	first := testMachine(t).Map()
+	first.ClusterVersion = 1
+	m, _ := NewMachine(first, 1)
+	q := request(1, identity("a", "a/", "read"), revokedToken("t"), rateQuota(quota.Client, "a", 1))
+	if CheckProposal(m.Map(), q) == nil || CheckProposal(m.Map(), &placementv1.Command{UnixMs: 1}) == nil {
+		t.Error("a field of version 2 may be proposed")
+	}
+	preview, err := Preview(m.Map(), q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	must(t, m, &placementv1.UpdateSettingsRequest{Settings: ChangedSections(m.Map(), preview)})
+	must(t, m, &placementv1.SetPinRequest{Prefix: "a/", Region: "eu", Actor: "ann"})
+	if got := m.Map(); !proto.Equal(got.Settings, preview.Settings) ||
+		len(got.Changes) > 0 || got.ChangesSince != 0 || got.AdminsVersion != 0 {
+		t.Errorf("got %v", got)
+	}
+	if _, err := Preview(m.Map(), request(0, owning("a")...)); err == nil {
+		t.Error("a team was accepted")
+	}
+	var patterns []string
+	for i := range maxStrictOnlyPatternsV1 + 1 {
+		patterns = append(patterns, fmt.Sprint(i))
+	}
+	many := &placementv1.UpdateSettingsRequest{Settings: strictOnly(patterns...)}
+	wantRejection(t, m, many, "at most 256 patterns")
+
+	must(t, m, &placementv1.FinalizeUpgradeCommand{Version: 2, NextNodeId: first.NextNodeId})
+	if got := m.Map(); Revision(got) != got.Generation {
+		t.Errorf("revision %d at generation %d", Revision(got), got.Generation)
+	}
+	wantRejection(t, m, request(2, identity("b", "b/", "read")), "the history begins at revision 4")
+	must(t, m, many)
+}
+
+func TestExportHasTeams(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, teamSettings("a", 1)...))
+	imported, err := Import(testMachine(t).Map(), Export(m.Map(), nil, time.Unix(1e9, 0)))
+	if err != nil || len(Diff(m.Map(), imported)) > 0 || len(imported.Teams) != 1 || len(imported.Changes) > 0 {
+		t.Errorf("got %v, %v", imported, err)
+	}
+}
+
+// randomChange returns a command that changes some of a few settings.
+func randomChange(t *rapid.T, m *placementv1.Map) Command {
+	name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"}).Draw(t, "name")
+	rate := rapid.Uint32Range(1, 3).Draw(t, "rate")
+	switch rapid.IntRange(0, 7).Draw(t, "kind") {
+	case 0:
+		var all []setting
+		for _, s := range teamSettings(name, rate) {
+			all = append(all, Absent(KeyOf(s.Key)))
+		}
+		return request(m.Generation, all...)
+	case 1:
+		doc := proto.CloneOf(m.Settings.Policy)
+		doc.Identities = rapid.Permutation(doc.Identities).Draw(t, "order")
+		return &placementv1.UpdateSettingsRequest{Settings: &placementv1.Settings{Policy: doc}}
+	case 2:
+		return &placementv1.SetPinRequest{Prefix: name + "/", Region: "eu", Automatic: new(rate == 1), Actor: "bob"}
+	case 3:
+		return request(0, revokedToken(name), Absent(Key{KindPin, name + "/"}))
+	case 4:
+		return request(0, identity(name, fmt.Sprint(name, rate), "acquire"))
+	}
+	return request(m.Generation, teamSettings(name, rate)...)
+}
+
+func TestRollbackRestoresEveryRevision(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		m, replica := testMachine(t), testMachine(t)
+		var maps, copies []*placementv1.Map
+		step := func(c Command) {
+			if err := apply(t, m, c).Rejected; err != nil {
+				rt.Fatal(err)
+			}
+			apply(t, replica, c)
+			var err error
+			replica, err = Restore(bytes.NewReader(replica.Snapshot().Bytes()))
+			if err != nil || replica.Hash() != m.Hash() {
+				rt.Fatalf("a replica that restarts from snapshots has diverged: %v", err)
+			}
+			maps, copies = append(maps, m.Map()), append(copies, proto.CloneOf(m.Map()))
+		}
+		step(request(0, identity("root", "", "admin")))
+		for range rapid.IntRange(1, 25).Draw(rt, "steps") {
+			if rapid.IntRange(0, 4).Draw(rt, "rollback") > 0 {
+				step(randomChange(rt, m.Map()))
+				continue
+			}
+			before, old := m.Map(), maps[rapid.IntRange(0, len(maps)-1).Draw(rt, "to")]
+			team := rapid.SampledFrom([]string{"", "", "a"}).Draw(rt, "team")
+			owned, ownedThen := Owners(before), Owners(old)
+			restored := func(k Key) bool {
+				return notRevocation(k) &&
+					(team == "" || k == Key{KindTeam, team} || owned[k] == team || ownedThen[k] == team)
+			}
+			kept := func(k Key) bool { return !restored(k) }
+			diffs, _, err := Rollback(before, Revision(old), team)
+			if err != nil && (team == "" || describeSettings(before, restored)+describeSettings(old, restored) != "") {
+				rt.Fatal(err)
+			}
+			step(restoring(before, diffs))
+			if got, want := describeSettings(m.Map(), restored), describeSettings(old, restored); got != want {
+				rt.Fatalf("restored:\n%s\nwant:\n%s", got, want)
+			}
+			if got, want := describeSettings(m.Map(), kept), describeSettings(before, kept); got != want {
+				rt.Fatalf("kept:\n%s\nwant:\n%s", got, want)
+			}
+		}
+		if !slices.EqualFunc(maps, copies, func(a, b *placementv1.Map) bool { return proto.Equal(a, b) }) {
+			rt.Fatal("a published map was modified")
+		}
+		for c, diffs := range History(m.Map()) {
+			at := slices.IndexFunc(maps, func(m *placementv1.Map) bool { return m.Generation == c.Generation })
+			for _, d := range diffs {
+				if at > 0 && (!SameSetting(d.Old, IndexSettings(maps[at-1])[d.Key]) ||
+					!SameSetting(d.New, IndexSettings(maps[at])[d.Key]) ||
+					d.Team != teamOf(d.Key, cmp.Or(Owners(maps[at])[d.Key], Owners(maps[at-1])[d.Key]))) {
+					rt.Fatalf("revision %d has the difference %v", c.Generation, d)
+				}
+			}
+		}
+	})
+}
+
+func TestRollbackLimits(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, teamSettings("a", 1)...))
+	issuer := SettingOf(&placementv1.Issuer{Name: "idp", Url: "https://idp.example.org", Audience: "locks"})
+	must(t, m, request(0, issuer, SettingOf(&placementv1.ClaimMatch{Issuer: "idp", Value: "eve"})))
+	if diffs, _, err := Rollback(m.Map(), 2, ""); err != nil || len(diffs) > 0 {
+		t.Errorf("a revocation or its issuer would be removed: %v, %v", diffs, err)
+	}
+	must(t, m, request(0, slices.Concat(owning("a"), owning("b", rateQuota(quota.Client, "a", 1)))...))
+	for want, c := range map[string]struct {
+		revision uint64
+		team     string
+	}{"from 1 to 4": {5, ""}, "first identity": {1, ""}, "must exist": {2, "c"}, "has moved": {2, "a"}} {
+		if _, _, err := Rollback(m.Map(), c.revision, c.team); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+func TestPinsThatMovedOnTheirOwn(t *testing.T) {
+	first, err := InitialMap(testCluster, append(zonesOf("eu", "a", "b", "c"), zonesOf("us", "a", "b", "c")...), 1, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, _ := NewMachine(first, 1)
+	automatic := SettingOf(&placementv1.Pin{Prefix: "a/", Region: "eu", Fallbacks: []string{"us"}, Automatic: true})
+	fixed := SettingOf(&placementv1.Pin{Prefix: "b/", Region: "eu", Fallbacks: []string{"us"}})
+	must(t, m, request(0, automatic, fixed))
+	must(t, m, &placementv1.SetPinRequest{Prefix: "a/", Region: "us"})
+	if res := apply(t, m, request(2, automatic)); res.Changed || res.Rejected != nil || Revision(res.Map) != 2 {
+		t.Errorf("the balancer's move counts as a change: %t, %v", res.Changed, res.Rejected)
+	}
+	must(t, m, &placementv1.PromotePinCommand{
+		Request: &placementv1.PromotePinRequest{Prefix: "b/", Region: "us", Actor: "bob"},
+	})
+	wantRejection(t, m, request(m.Map().Generation, fixed), "from which bob promoted the pin")
+	if diffs, promoted, err := Rollback(m.Map(), 2, ""); len(diffs) > 0 || len(promoted) != 1 || err != nil {
+		t.Errorf("got %v, %v, %v", diffs, promoted, err)
+	}
+}
+
+func TestHistoryIsBounded(t *testing.T) {
+	m := testMachine(t)
+	for i := range uint32(MaxChanges + 5) {
+		must(t, m, request(0, rateQuota(quota.Client, "a", i+1)))
+	}
+	if got := m.Map(); len(got.Changes) != MaxChanges || got.ChangesSince != 6 || got.Changes[0].Generation != 7 {
+		t.Errorf("%d changes since %d", len(got.Changes), got.ChangesSince)
+	}
+	wantRejection(t, m, request(5, rateQuota(quota.Client, "b", 1)), "the history begins at revision 6")
+	if _, _, err := Rollback(m.Map(), 5, ""); err == nil {
+		t.Error("a revision before the history was accepted")
+	}
+	if diffs, _, err := Rollback(m.Map(), 6, ""); err != nil || diffs[0].New.GetQuota().GetRate() != 5 {
+		t.Errorf("the oldest revision: %v, %v", diffs, err)
+	}
+
+	var removals []setting
+	for i := range 8 {
+		large := SettingOf(&placementv1.Identity{
+			Name: fmt.Sprint("large", i), Certificates: []string{fmt.Sprint(i, strings.Repeat("x", 200<<10))},
+		})
+		must(t, m, request(0, large))
+		removals = append(removals, Absent(KeyOf(large.Key)))
+	}
+	before := m.Map()
+	must(t, m, request(0, removals...))
+	if diffs, _, err := Rollback(m.Map(), before.Generation, ""); len(m.Map().Changes) != 1 || len(diffs) != 8 {
+		t.Errorf("a change above the limit: %d changes, %d differences, %v", len(m.Map().Changes), len(diffs), err)
+	}
+	must(t, m, request(0, rateQuota(quota.Client, "b", 1)))
+	if size := proto.Size(&placementv1.Map{Changes: m.Map().Changes}); size > MaxChangesBytes {
+		t.Errorf("the history has %d bytes", size)
+	}
+}
+
+func machineWithTeams(t testing.TB, teams int) *Machine {
+	m := testMachine(t)
+	var batch []setting
+	for i := range teams {
+		batch = append(batch, teamSettings(fmt.Sprint("team-", i), 1)...)
+		if (i+1)%150 == 0 {
+			must(t, m, request(0, batch...))
+			batch = nil
+		}
+	}
+	return m
+}
+
+// Allocations stand for the cost, because they do not depend on the machine's load.
+func TestChangeCostIsLinearInTeams(t *testing.T) {
+	cost := func(teams int) float64 {
+		m, rate := machineWithTeams(t, teams), uint32(1)
+		return testing.AllocsPerRun(3, func() {
+			rate++
+			must(t, m, request(m.Map().Generation, append(teamSettings("team-7", rate)[1:],
+				identity("team-7", fmt.Sprint(rate), "read"))...))
+		})
+	}
+	if small, large := cost(150), cost(1500); large > 10*small {
+		t.Errorf("%.0f allocations with 150 teams, %.0f with 1,500", small, large)
+	}
+}
+
+func BenchmarkChangeOneTeam(b *testing.B) {
+	for _, teams := range []int{150, 1500} {
+		b.Run(fmt.Sprint(teams), func(b *testing.B) {
+			m, rate := machineWithTeams(b, teams).Map(), uint32(1)
+			for b.Loop() {
+				rate++
+				if _, err := Preview(m, request(m.Generation, append(teamSettings("team-7", rate)[1:],
+					identity("team-7", fmt.Sprint(rate), "read"))...)); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}
