@@ -375,11 +375,7 @@ func TestRollbackLimits(t *testing.T) {
 }
 
 func TestPinsThatMovedOnTheirOwn(t *testing.T) {
-	first, err := InitialMap(testCluster, append(zonesOf("eu", "a", "b", "c"), zonesOf("us", "a", "b", "c")...), 1, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	m, _ := NewMachine(first, 1)
+	m := threeRegions(t, 1)
 	automatic := SettingOf(&placementv1.Pin{Prefix: "a/", Region: "eu", Fallbacks: []string{"us"}, Automatic: true})
 	fixed := SettingOf(&placementv1.Pin{Prefix: "b/", Region: "eu", Fallbacks: []string{"us"}})
 	must(t, m, request(0, automatic, fixed))

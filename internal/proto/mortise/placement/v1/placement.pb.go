@@ -1316,8 +1316,8 @@ func (x *Display) GetName() string {
 // StrictOnly lists the lock names that must not be acquired in the fast tier.
 type StrictOnly struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 256 distinct patterns of 1 to 512 bytes. A pattern matches a whole name, and * matches any bytes,
-	// including slashes.
+	// At most 8,192 distinct patterns of 1 to 512 bytes, or 256 at cluster version 1. A pattern matches a whole name,
+	// and * matches any bytes, including slashes.
 	Patterns      []string `protobuf:"bytes,1,rep,name=patterns,proto3" json:"patterns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4174,8 +4174,8 @@ type InitRequest struct {
 	TokenFloor *uint64 `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3,oneof" json:"token_floor,omitempty"`
 	// Initial value of Balance.replicas.
 	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
-	// The export of a cluster that the new one replaces. It supplies the pins and settings, and raises the token floor
-	// above that cluster's tokens. The caller must wait until that cluster's leases have ended.
+	// The export of a cluster that the new one replaces. It supplies the pins, settings and teams, and raises the token
+	// floor above that cluster's tokens. The caller must wait until that cluster's leases have ended.
 	From *ClusterExport `protobuf:"bytes,30,opt,name=from,proto3" json:"from,omitempty"`
 	// Only run the checks.
 	DryRun        bool `protobuf:"varint,31,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -6945,10 +6945,9 @@ func (x *UpdateSettingsResponse) GetRemainingSuperusers() []string {
 	return nil
 }
 
-// A ChangeSettingsRequest has at most 252 KiB.
 type ChangeSettingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most one per key. Identities take their places in the order of the edits.
+	// At most one per key, and 252 KiB in total. Identities take their places in the order of the edits.
 	Edits []*SettingEdit `protobuf:"bytes,1,rep,name=edits,proto3" json:"edits,omitempty"`
 	// The requesting admin, 1 to 64 bytes.
 	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
