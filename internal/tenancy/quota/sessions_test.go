@@ -190,7 +190,9 @@ func TestOnlyLimitedSessionsAreTracked(t *testing.T) {
 func TestSessionsAreBounded(t *testing.T) {
 	c := newCluster(t, 1, "CLIENT * sessions:1")
 	m, digest := c.meters[0], uint64(0)
-	for round := range 2 * maxLedgerSessions / maxReportSessions {
+	// Map order decides which client fills a report, and a report of c adds nothing once c is at its own bound.
+	const rounds = 2 * maxLedgerSessions / maxReportSessions
+	for round := 0; round < rounds || round < 2*rounds && c.ledger.sessions.live < maxLedgerSessions; round++ {
 		for _, name := range []string{"c", fmt.Sprint(round)} {
 			for range maxReportSessions {
 				digest++
