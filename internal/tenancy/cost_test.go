@@ -62,6 +62,7 @@ func operationsOf(tb testing.TB, teams int) []operation {
 	sans, name := []string{"spiffe://example.org/" + team + "/web"}, team+"/invoice/55102"
 	claims := map[string]any{"iss": "https://id.example.org", "aud": "mortise", "exp": 1.0, "sub": team + ":web"}
 	request := &quota.Request{Client: team, Name: name}
+	middle := quota.Subject{Scope: quota.Name, Name: teamName(teams/2) + "/1"} // far from both ends of a scan
 	return []operation{
 		{"certificate", true, func() bool {
 			id, _ := p.ByCertificate(sans)
@@ -75,7 +76,7 @@ func operationsOf(tb testing.TB, teams int) []operation {
 			return rejection == nil && counted
 		}},
 		{"name quota", true, func() bool {
-			return table.Limits(quota.Subject{Scope: quota.Name, Name: name}).Holds == 10
+			return table.Limits(middle).Holds == 10
 		}},
 		{"strict-only", true, func() bool { return patterns.Check(name) == nil }},
 		{"compile policy", false, func() bool {
