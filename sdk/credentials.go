@@ -7,33 +7,33 @@ import (
 	"maps"
 	"net/netip"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 )
 
 // BearerToken returns a value for Config.Credentials that sends a fixed token: a static token from "mortise policy
 // token", or a JWT. Unless Config.AllowPlaintextToken is set, tokens are sent only over TLS or to a loopback endpoint,
-// and other requests fail with [ErrDenied].
+// and other requests fail with [ErrDenied]. White space around a token is ignored, and a token in quotes is refused.
 func BearerToken(token string) credentials.PerRPCCredentials {
 	return BearerTokenFunc(func(context.Context) (string, error) { return token, nil })
 }
 
 // BearerTokenFile is like [BearerToken], but reads the token from a file whenever a [BearerTokenFunc] would be
-// called, so that another process can refresh it. While the file is missing or empty, the last token is used.
+// called, so that another process can refresh it. While the file is missing, empty or invalid, the last token is used.
 func BearerTokenFile(path string) credentials.PerRPCCredentials {
 	var mu sync.Mutex
 	var last string
 	return BearerTokenFunc(func(context.Context) (string, error) {
-		content, err := os.ReadFile(path)
+		token, err := textfile.ReadToken(path)
 		mu.Lock()
 		defer mu.Unlock()
-		if token := strings.TrimSpace(string(content)); err == nil && token != "" {
+		if err == nil {
 			last = token
 		}
 		if last != "" {
@@ -63,8 +63,9 @@ func (f BearerTokenFunc) GetRequestMetadata(ctx context.Context, uri ...string) 
 	if err != nil {
 		return nil, fmt.Errorf("get the bearer token: %w", err)
 	}
-	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return nil, errors.New("the bearer token must be printable ASCII without spaces, and not empty")
+	token, err = textfile.Token(token)
+	if err != nil {
+		return nil, fmt.Errorf("invalid bearer token: %w", err)
 	}
 	return map[string]string{"authorization": "Bearer " + token}, nil
 }

@@ -3,6 +3,8 @@ package mortise
 import (
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 )
 
@@ -24,12 +26,48 @@ func TestBearerTokenFile(t *testing.T) {
 	if _, err := c(t.Context()); err == nil {
 		t.Error("no error for a missing file")
 	}
-	for _, step := range []struct{ content, want string }{{"one\n", "one"}, {"", "one"}, {"two", "two"}} {
+	for _, step := range []struct{ content, want string }{
+		{"one\n", "one"}, {"", "one"}, {"\ufefftwo\r\n", "two"}, {"\xff\xfe3\x00", "3"}, {`"four"`, "3"},
+	} {
 		if err := os.WriteFile(path, []byte(step.content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := c(t.Context()); got != step.want {
 			t.Errorf("content %q: token %q, %v; want %q", step.content, got, err, step.want)
 		}
+	}
+}
+
+func TestBearerTokenFileNamesTheCause(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "token")
+	for content, want := range map[string]string{
+		`"secret"`: "in quotes", "Bearer secret": `"Bearer"`, "\n": "empty", strings.Repeat("secret", 1<<14): "64 KiB",
+	} {
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := BearerTokenFile(path).GetRequestMetadata(t.Context(), "https://localhost")
+		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), path) ||
+			strings.Contains(err.Error(), "secret") {
+			t.Errorf("%.20q: got %v, want an error with %s", content, err, want)
+		}
+	}
+}
+
+func TestConfigFromEnvIgnoresSpacesAndCase(t *testing.T) {
+	for name, value := range map[string]string{
+		"ENDPOINTS": "a:1 b:1, c:1\r", "CLUSTER_ID": strings.Repeat("AB", 16) + "\r", "TLS": "on\r", "CA_FILE": "ca\r",
+		"AUTH_TOKEN_FILE": "\r", "AUTH_TOKEN": "\ufefft\r",
+	} {
+		t.Setenv("MORTISE_"+name, value)
+	}
+	cfg, err := ConfigFromEnv()
+	if err != nil || !slices.Equal(cfg.Endpoints, []string{"a:1", "b:1", "c:1"}) ||
+		cfg.ClusterID != strings.Repeat("ab", 16) || cfg.TLSFiles.CA != "ca" {
+		t.Fatalf("got %+v, %v", cfg, err)
+	}
+	md, err := cfg.Credentials.GetRequestMetadata(t.Context(), "https://localhost")
+	if md["authorization"] != "Bearer t" {
+		t.Errorf("got %v, %v", md, err)
 	}
 }

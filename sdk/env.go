@@ -4,8 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	"strconv"
 	"strings"
+
+	"github.com/mortise-lock/mortise/proto/textfile"
 )
 
 // ConfigFromEnv returns a Config from the environment variables that the mortise command also reads:
@@ -19,40 +20,43 @@ import (
 //	MORTISE_TLS           "true" enables TLS even if none of the four variables above is set
 //
 // MORTISE_AUTH_TOKEN_FILE or else MORTISE_AUTH_TOKEN sets Credentials; see [BearerTokenFile] and [BearerToken].
-// MORTISE_ALLOW_PLAINTEXT_TOKEN sets AllowPlaintextToken, and must be true, 1, false, 0 or empty.
+// MORTISE_ALLOW_PLAINTEXT_TOKEN sets AllowPlaintextToken.
 //
-// The error wraps [ErrInvalid] if a boolean variable has another value. [Open] validates the other values.
+// White space around a value is ignored. A boolean is true, yes, on or 1, or false, no, off, 0 or empty, in any letter
+// case. The error wraps [ErrInvalid] if a boolean variable has another value. [Open] validates the other values.
 func ConfigFromEnv() (Config, error) {
-	cfg := Config{ClusterID: os.Getenv("MORTISE_CLUSTER_ID")}
-	for _, e := range strings.Split(cmp.Or(os.Getenv("MORTISE_ENDPOINTS"), "127.0.0.1:7420"), ",") {
-		if e = strings.TrimSpace(e); e != "" {
-			cfg.Endpoints = append(cfg.Endpoints, e)
-		}
+	useTLS, tlsErr := getenvBool("MORTISE_TLS")
+	allowPlaintext, allowErr := getenvBool("MORTISE_ALLOW_PLAINTEXT_TOKEN")
+	if err := cmp.Or(tlsErr, allowErr); err != nil {
+		return Config{}, err
 	}
-	enabled, err := strconv.ParseBool(cmp.Or(os.Getenv("MORTISE_TLS"), "false"))
-	if err != nil {
-		return Config{}, fmt.Errorf("%w: MORTISE_TLS must be true or false (got %q)", ErrInvalid,
-			os.Getenv("MORTISE_TLS"))
+	cfg := Config{
+		Endpoints: strings.Fields(strings.ReplaceAll(cmp.Or(getenv("MORTISE_ENDPOINTS"), "127.0.0.1:7420"), ",", " ")),
+		ClusterID: strings.ToLower(getenv("MORTISE_CLUSTER_ID")),
+
+		AllowPlaintextToken: allowPlaintext,
 	}
 	files := TLSFiles{
-		CA: os.Getenv("MORTISE_CA_FILE"), Cert: os.Getenv("MORTISE_CERT_FILE"), Key: os.Getenv("MORTISE_KEY_FILE"),
-		ServerName: os.Getenv("MORTISE_SERVER_NAME"),
+		CA: getenv("MORTISE_CA_FILE"), Cert: getenv("MORTISE_CERT_FILE"), Key: getenv("MORTISE_KEY_FILE"),
+		ServerName: getenv("MORTISE_SERVER_NAME"),
 	}
-	if enabled || files != (TLSFiles{}) {
+	if useTLS || files != (TLSFiles{}) {
 		cfg.TLSFiles = &files
 	}
-	if file := os.Getenv("MORTISE_AUTH_TOKEN_FILE"); file != "" {
+	if file := getenv("MORTISE_AUTH_TOKEN_FILE"); file != "" {
 		cfg.Credentials = BearerTokenFile(file)
-	} else if token := os.Getenv("MORTISE_AUTH_TOKEN"); token != "" {
+	} else if token := getenv("MORTISE_AUTH_TOKEN"); token != "" {
 		cfg.Credentials = BearerToken(token)
 	}
-	switch text := os.Getenv("MORTISE_ALLOW_PLAINTEXT_TOKEN"); text {
-	case "true", "1":
-		cfg.AllowPlaintextToken = true
-	case "false", "0", "":
-	default:
-		return Config{}, fmt.Errorf("%w: MORTISE_ALLOW_PLAINTEXT_TOKEN must be true or false (got %q)",
-			ErrInvalid, text)
-	}
 	return cfg, nil
+}
+
+func getenv(name string) string { return textfile.Trim(os.Getenv(name)) }
+
+func getenvBool(name string) (bool, error) {
+	on, err := textfile.Bool(cmp.Or(getenv(name), "false"))
+	if err != nil {
+		return false, fmt.Errorf("%w: %s %w", ErrInvalid, name, err)
+	}
+	return on, nil
 }

@@ -174,7 +174,7 @@ func TestPlaintextTokenNeedsTheOption(t *testing.T) {
 	t.Setenv("MORTISE_ENDPOINTS", oneGateway[0])
 	t.Setenv("MORTISE_AUTH_TOKEN", "token")
 	for value, want := range map[string]error{
-		"true": nil, "1": nil, "": ErrDenied, "false": ErrDenied, "0": ErrDenied, "T": ErrInvalid,
+		"true": nil, "1": nil, "": ErrDenied, "false": ErrDenied, "0": ErrDenied, "Yes\r": nil, "2": ErrInvalid,
 	} {
 		t.Setenv("MORTISE_ALLOW_PLAINTEXT_TOKEN", value)
 		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {

@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -84,5 +85,29 @@ func TestTLSFilesReload(t *testing.T) {
 	check(handshake(next, "10.0.0.1:7420")) // with the last valid version
 	if handshake(old, "10.0.0.1:7420") == nil {
 		t.Error("the removed CA is still trusted")
+	}
+}
+
+func TestTLSFilesWithByteOrderMarks(t *testing.T) {
+	pair, dir := selfSigned(t, net.IPv4(10, 0, 0, 1)), t.TempDir()
+	save := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	marked := func(text []byte) string { return "\ufeff" + strings.ReplaceAll(string(text), "\n", "\r\n") }
+	wide := strings.Join(strings.Split(string(pair.Cert), ""), "\x00") + "\x00"
+	files := TLSFiles{
+		CA:   save("ca", marked(pair.Cert)+"# caf\xe9\n"+marked(pair.Cert)),
+		Cert: save("crt", "\xff\xfe"+wide),
+		Key:  save("key", marked(pair.Key)),
+	}
+	if _, err := files.Load(); err != nil {
+		t.Error(err)
+	}
+	if _, err := (TLSFiles{CA: save("ca", wide)}).Load(); err == nil || !strings.Contains(err.Error(), "UTF-16") {
+		t.Errorf("UTF-16 without a mark: got %v", err)
 	}
 }

@@ -22,6 +22,9 @@ type locksData struct {
 	Contended, Paged bool
 }
 
+// HasStar reports whether the prefix looks like a pattern.
+func (d locksData) HasStar() bool { return strings.Contains(d.Prefix, "*") }
+
 var lockOrders = map[string]lockv1.ListOrder{
 	"age": lockv1.ListOrder_LIST_ORDER_AGE, "waiters": lockv1.ListOrder_LIST_ORDER_WAITERS,
 }

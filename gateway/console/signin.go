@@ -14,6 +14,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -114,7 +115,7 @@ func (v *visit) renderSignIn(code int, message string) {
 }
 
 func (v *visit) signIn() {
-	token := strings.TrimSpace(v.r.PostFormValue("token"))
+	token := textfile.Trim(v.r.PostFormValue("token"))
 	if token == "" || len(token) > maxTokenBytes {
 		v.renderSignIn(http.StatusBadRequest, fmt.Sprintf("the token must have 1 to %d bytes", maxTokenBytes))
 	} else if err := v.identify(token); err != nil {

@@ -1,6 +1,7 @@
 package httpjson
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/textfile"
 )
 
 // fields decodes JSON members or query parameters into a request.
@@ -280,7 +282,12 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields, limit int64) er
 	if r.URL.RawQuery != "" {
 		return invalid("", "this call takes its fields in a JSON body, not in the query")
 	}
-	body, err := parseJSON(b)
+	// RFC 8259 requires UTF-8, and lets a parser ignore a byte order mark. Decoding UTF-16 would replace a lone
+	// surrogate, yielding a different lock name.
+	body, err := parseJSON(bytes.TrimPrefix(b, []byte("\ufeff")))
+	if err != nil && textfile.Check(b) != nil {
+		return invalid("", "the body must be UTF-8")
+	}
 	if err != nil {
 		return invalid("", "the body must be one JSON object and nothing after it: "+err.Error())
 	}

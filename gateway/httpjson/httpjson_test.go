@@ -206,6 +206,7 @@ func TestRejections(t *testing.T) {
 			400, `token must be a whole number, 1 to 9007199254740991 (is 18446744073709551616)`,
 		},
 		{"POST", p + "Acquire", `{"name":"x","name":"y"}`, 400, `name must be given once`},
+		{"POST", p + "Acquire", "\xff\xfe{\x00}\x00", 400, `the body must be UTF-8`},
 		{"POST", p + "Acquire", `[]`, 400, `one JSON object`},
 		{"POST", p + "Acquire", ``, 400, `one JSON object`},
 		{"POST", p + "Acquire", `{"name":"x"`, 400, `unexpected end of JSON input`},
@@ -290,5 +291,13 @@ func TestExpectedCluster(t *testing.T) {
 			w.Header().Get("Mortise-Cluster-Id") != fakenode.ClusterID {
 			t.Errorf("expecting %q: %d %v %s", id, w.Code, w.Header(), w.Body)
 		}
+	}
+}
+
+func TestBodyWithByteOrderMark(t *testing.T) {
+	h := New(Config{Service: &fake{}})
+	code, body, _ := do(t, h, "POST", "/v1/LockService/OpenSession", "\ufeff{\"client\":\"a\"}\r\n")
+	if code != http.StatusOK || !strings.Contains(body, `"s_a"`) {
+		t.Errorf("got %d %s", code, body)
 	}
 }

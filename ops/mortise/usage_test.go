@@ -62,7 +62,7 @@ func TestWrongUsage(t *testing.T) {
 		{"diagnose", `no command "diagnose"`, "mortise cluster diagnose"},
 		{"drain n2", `no command "drain"`, "mortise node drain"},
 		{"cluster status --wait 5", `--wait must be a duration such as 500ms, 30s or 1h30m, got "5"`, "status --help"},
-		{"shard split 1 --wait 5min", `--wait must be a duration`, "mortise shard split --help"},
+		{"shard split 1 --wait 5y", `--wait must be a duration`, "mortise shard split --help"},
 		{"node ls -w 5", `-w must be a duration`, "mortise node ls --help"},
 		{"shard split 1 2 --wait", "got 2 arguments", "mortise shard split --help"},
 		{"node drain --wait n1 n2", "got 2 arguments", "mortise node drain --help"},

@@ -7,33 +7,25 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"strings"
 	"time"
-)
 
-// maxFileBytes is several times the size of an operating system's CA bundle.
-const maxFileBytes = 1 << 20
+	"github.com/mortise-lock/mortise/proto/textfile"
+)
 
 // ErrNotPath means that the content of a file was given in place of its path.
 var ErrNotPath = errors.New("expected the path of a file")
 
-// ReadFile reads a file of at most 1 MiB.
+var errNotText = errors.New("the file is not UTF-8 text; convert DER to PEM, or UTF-16 to UTF-8")
+
+// ReadFile reads a text file of at most 1 MiB.
 func ReadFile(path string) ([]byte, error) {
 	if strings.Contains(path, "-----BEGIN") { // the error of Open would repeat a private key
 		return nil, fmt.Errorf("%w, got PEM text", ErrNotPath)
 	}
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
-	if len(b) > maxFileBytes {
-		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxFileBytes)
-	}
-	return b, err
+	text, err := textfile.ReadFile(path, textfile.MaxFile)
+	// A bundle has the byte order marks of the files that it was concatenated from.
+	return bytes.ReplaceAll(text, []byte("\ufeff-----BEGIN"), []byte("-----BEGIN")), err
 }
 
 // ParseCertificates returns the certificates in a PEM file; there must be at least one. Unlike the standard library,
@@ -55,6 +47,8 @@ func ParseCertificates(text []byte) ([]*x509.Certificate, error) {
 	switch {
 	case blocks != bytes.Count(text, []byte("-----BEGIN")):
 		return nil, errors.New("a PEM block is truncated or damaged")
+	case blocks == 0 && textfile.Check(text) != nil:
+		return nil, fmt.Errorf("no PEM certificate found: %w", errNotText)
 	case len(certs) == 0:
 		return nil, errors.New("no PEM certificate found")
 	}
@@ -79,6 +73,8 @@ func (p Pair) Parse(now time.Time) (tls.Certificate, []*x509.Certificate, error)
 	}
 	cert, err := p.TLS()
 	switch leaf := chain[0]; {
+	case err != nil && !bytes.Contains(p.Key, []byte("-----BEGIN")) && textfile.Check(p.Key) != nil:
+		err = fmt.Errorf("no PEM key found: %w", errNotText)
 	case err != nil:
 	case now.After(leaf.NotAfter):
 		err = fmt.Errorf("the certificate expired at %s", leaf.NotAfter.Format(time.RFC3339))

@@ -14,6 +14,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -117,11 +118,23 @@ func subjectAltNames(cert *x509.Certificate) (names []string) {
 }
 
 func (s *snapshot) authenticateBearer(ctx context.Context, header string) (principal, error) {
-	scheme, token, _ := strings.Cut(header, " ")
+	scheme, token, _ := strings.Cut(textfile.Trim(header), " ")
+	token = textfile.Trim(token)
 	if !strings.EqualFold(scheme, "Bearer") || len(token) < minTokenBytes || len(token) > maxTokenBytes {
 		return principal{}, unauthenticated(reason.CredentialInvalid, fmt.Sprintf(
 			`the Authorization header must be "Bearer" and a token of %d to %d bytes`, minTokenBytes, maxTokenBytes))
 	}
+	p, err := s.authenticateToken(ctx, token)
+	// The syntax only explains a failure, because a policy can have the hash of any text.
+	if err != nil && reason.FromError(err) == reason.CredentialInvalid {
+		if _, cause := textfile.Token(token); cause != nil {
+			return p, unauthenticated(reason.CredentialInvalid, cause.Error())
+		}
+	}
+	return p, err
+}
+
+func (s *snapshot) authenticateToken(ctx context.Context, token string) (principal, error) {
 	hash := policy.HashToken(token)
 	if s.policy.Revoked().Token(hash) {
 		return principal{credential: "token " + hash.Abbreviated()}, errRevoked("bearer token")

@@ -86,7 +86,7 @@ func Parse(text string) (Keys, error) {
 		if len(words) == 1 {
 			words = []string{string(Primary), words[0]}
 		}
-		role := Role(words[0])
+		role := Role(strings.ToLower(words[0]))
 		if len(words) != 2 || role != Staged && role != Primary && role != Retired {
 			return nil, fmt.Errorf("line %d must be a key, optionally after staged, primary or retired", i+1)
 		}

@@ -166,8 +166,9 @@ func Require(c *cobra.Command, names ...string) *cobra.Command {
 	for _, name := range names {
 		f := c.Flag(name)
 		f.Usage += " (required)"
+		unset := f.Value.String()
 		addCheck(c, func() error {
-			if f.Value.String() == f.DefValue {
+			if f.Value.String() == unset {
 				return Usagef(c.Parent().CommandPath()+" "+c.Use, "--%s is required", name)
 			}
 			return nil

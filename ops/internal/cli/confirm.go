@@ -60,14 +60,14 @@ func (a *App) ConfirmDataLoss(warning, id, next string) (err error) {
 	if err := a.Confirm("%s", warning); err != nil {
 		return err
 	}
-	digits, given := id[:min(confirmDigits, len(id))], a.confirmed
+	digits, given := id[:min(confirmDigits, len(id))], Keyword(a.confirmed)
 	if given == "" {
 		question := fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ", digits)
 		if given, err = a.prompt(question, "--cluster "+digits); err != nil {
 			return err
 		}
 	}
-	if len(given) < len(digits) || !strings.HasPrefix(id, strings.ToLower(given)) {
+	if len(given) < len(digits) || !strings.HasPrefix(id, given) {
 		return Failf(next, "cluster ID mismatch (expected %s, got %q): %w", digits, given, errNotConfirmed)
 	}
 	return nil

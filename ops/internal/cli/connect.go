@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"strconv"
 
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
@@ -44,28 +43,18 @@ func (t *tlsFlags) register(f *pflag.FlagSet) {
 }
 
 // resolve fills in unset flags from the environment. Any TLS option enables TLS.
-func (t *tlsFlags) resolve(f *pflag.FlagSet, getenv func(string) string) (err error) {
+func (t *tlsFlags) resolve(f *pflag.FlagSet, getenv func(string) string) error {
 	for flag, variable := range map[string]string{
 		"ca-file": "MORTISE_CA_FILE", "cert-file": "MORTISE_CERT_FILE", "key-file": "MORTISE_KEY_FILE",
-		"server-name": "MORTISE_SERVER_NAME",
+		"server-name": "MORTISE_SERVER_NAME", "tls": "MORTISE_TLS",
+		"allow-plaintext-token": "MORTISE_ALLOW_PLAINTEXT_TOKEN",
 	} {
-		if !f.Changed(flag) {
-			_ = f.Lookup(flag).Value.Set(getenv(variable)) // any string is valid
+		text := getenv(variable)
+		if text == "" || f.Changed(flag) {
+			continue
 		}
-	}
-	if text := getenv("MORTISE_TLS"); !f.Changed("tls") {
-		t.enabled, err = strconv.ParseBool(cmp.Or(text, "false"))
-		if err != nil {
-			return Usagef("mortise help", "MORTISE_TLS must be true or false, got %q", text)
-		}
-	}
-	if text := getenv("MORTISE_ALLOW_PLAINTEXT_TOKEN"); !f.Changed("allow-plaintext-token") {
-		switch text {
-		case "true", "1":
-			t.allowPlaintextToken = true
-		case "false", "0", "":
-		default:
-			return Usagef("mortise help", "MORTISE_ALLOW_PLAINTEXT_TOKEN must be true or false, got %q", text)
+		if err := f.Lookup(flag).Value.Set(text); err != nil {
+			return Usagef("mortise help", "%s %v", variable, err)
 		}
 	}
 	t.enabled = t.enabled || t.files != mortise.TLSFiles{}

@@ -15,6 +15,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -36,7 +37,7 @@ type Env struct {
 func (e *Env) getenv(name string) string {
 	for _, kv := range e.Environ {
 		if v, ok := strings.CutPrefix(kv, name+"="); ok {
-			return v
+			return textfile.Trim(v)
 		}
 	}
 	return ""
@@ -144,7 +145,7 @@ func (a *App) Root(commands ...Commands) *cobra.Command {
 increasing number that lets a store reject writes from a stale holder.
 
 Commands connect to --endpoints, $MORTISE_ENDPOINTS or ` + DefaultEndpoint + `, in that
-order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
+order of precedence. Durations require a unit: 500ms, 30s, 1h30m, 7d.
 `,
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -179,6 +180,7 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultHelpCmd()
 	customizeBuiltins(root)
+	normalizeFlags(root)
 	return root
 }
 
@@ -189,7 +191,7 @@ func (a *App) prepare(cmd *cobra.Command, args []string) error {
 	}
 	a.cmd, a.Op, a.Timeout = cmd, strings.TrimPrefix(cmd.CommandPath(), "mortise "), defaultTimeout
 	for _, arg := range args {
-		if !strings.HasPrefix(arg, "s_") { // session tokens are secrets
+		if !strings.HasPrefix(textfile.Trim(arg), "s_") { // session tokens are secrets
 			a.Op += " " + Quote(arg)
 		}
 	}
@@ -206,6 +208,7 @@ func (a *App) prepare(cmd *cobra.Command, args []string) error {
 		}
 	}
 	from := "--endpoints"
+	a.Endpoints = strings.FieldsFunc(strings.Join(a.Endpoints, ","), isSeparator)
 	if len(a.Endpoints) == 0 && cmd.Flags().Changed("endpoints") {
 		return Usagef(cmd.CommandPath()+" --endpoints "+DefaultEndpoint,
 			"--endpoints is empty; omit it to use $MORTISE_ENDPOINTS or %s", DefaultEndpoint)
@@ -226,6 +229,7 @@ func (a *App) prepare(cmd *cobra.Command, args []string) error {
 	if !explicit {
 		a.clusterID, from = a.getenv("MORTISE_CLUSTER_ID"), "MORTISE_CLUSTER_ID"
 	}
+	a.clusterID, a.output = Keyword(a.clusterID), Keyword(a.output)
 	if err := lockv1.ValidateClusterID(a.clusterID); err != nil && (explicit || a.clusterID != "") {
 		return Usagef("mortise cluster status, without "+from, "%s %v", from, err)
 	}
@@ -277,29 +281,18 @@ installation instructions.
 	}
 }
 
-const aDuration = "a duration such as 500ms, 30s or 1h30m"
-
 // FlagError converts a flag parsing error to a usage error that describes the expected format.
 func FlagError(cmd *cobra.Command, err error) error {
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && hasFlagBelow(cmd, unknown.GetSpecifiedName()) {
 		err = fmt.Errorf("%s requires a command", cmd.CommandPath())
 	}
-	var bad *pflag.InvalidValueError
-	if errors.As(err, &bad) {
-		takes, name := "", "--"+bad.GetFlag().Name
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		name := "--" + bad.GetFlag().Name
 		if short := bad.GetFlag().Shorthand; short != "" {
 			name = "-" + short + ", " + name
 		}
-		switch bad.GetFlag().Value.Type() {
-		case "duration":
-			takes = aDuration
-		case "int":
-			takes = "an integer"
-		case "uint32", "uint64":
-			takes = "a non-negative integer"
-		}
-		if takes != "" {
-			err = fmt.Errorf("%s must be %s, got %q", name, takes, bad.GetValue())
+		if cause, ok := errors.AsType[valueError](err); ok {
+			err = fmt.Errorf("%s %w", name, cause)
 		}
 	}
 	return &Error{Kind: Usage, Err: err, Next: cmd.CommandPath() + " --help"}

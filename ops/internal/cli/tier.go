@@ -32,7 +32,7 @@ func (f TierFlag) Proto() lockv1.Tier {
 // Set implements pflag.Value.
 func (f *TierFlag) Set(s string) error {
 	for _, t := range []mortise.Tier{mortise.Strict, mortise.Fast} {
-		if s == t.String() {
+		if Keyword(s) == t.String() {
 			f.Tier = t
 			return nil
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/proto/textfile"
 )
 
 // PollInterval is the polling interval of --wait and of retries.
@@ -38,7 +39,7 @@ func JoinOptionalValues(args []string) []string {
 		if !hasOptionalValue(out[i]) {
 			continue
 		}
-		if _, err := time.ParseDuration(out[i+1]); err == nil {
+		if _, err := textfile.Duration(out[i+1]); err == nil {
 			out[i] += "=" + out[i+1]
 			out = slices.Delete(out, i+1, i+2)
 		}
@@ -52,8 +53,9 @@ func hasOptionalValue(flag string) bool { return flag == "--wait" || flag == "--
 // command with too many arguments, because a number after the flag can also be the ID of a shard or a node.
 func checkOptionalValues(cmd *cobra.Command, args []string) error {
 	for i := 0; i+1 < len(args) && args[i] != "--"; i++ {
-		if hasOptionalValue(args[i]) && strings.IndexFunc(args[i+1], unicode.IsDigit) == 0 {
-			return Usagef(cmd.CommandPath()+" --help", "%s must be %s, got %q", args[i], aDuration, args[i+1])
+		_, err := textfile.Duration(args[i+1])
+		if err != nil && hasOptionalValue(args[i]) && strings.IndexFunc(args[i+1], unicode.IsDigit) == 0 {
+			return Usagef(cmd.CommandPath()+" --help", "%s %v", args[i], err)
 		}
 	}
 	return nil

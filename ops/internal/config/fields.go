@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
+
+	"github.com/mortise-lock/mortise/proto/textfile"
 )
 
 // field describes a leaf setting of Config.
@@ -63,29 +64,35 @@ func kindName(t reflect.Type) string {
 	}
 }
 
+func (f field) isPath() bool {
+	return strings.HasSuffix(f.path, "_file") || strings.HasSuffix(f.path, "_dir")
+}
+
 // set parses text into the setting.
 func (f field) set(c *Config, text string) error {
 	v := reflect.ValueOf(c).Elem().FieldByIndex(f.index)
-	bad := fmt.Errorf("%s must be %s, got %q", f.path, kindName(f.typ), text)
 	switch f.typ.Kind() {
 	case reflect.String:
+		if !f.isPath() { // see resolvePath
+			text = textfile.Trim(text)
+		}
 		v.SetString(text)
 	case reflect.Bool:
-		b, err := strconv.ParseBool(text)
+		b, err := textfile.Bool(text)
 		if err != nil {
-			return bad
+			return fmt.Errorf("%s %w", f.path, err)
 		}
 		v.SetBool(b)
 	case reflect.Int:
-		n, err := strconv.ParseInt(strings.ReplaceAll(text, "_", ""), 10, 0)
+		n, err := textfile.Int(text)
 		if err != nil {
-			return bad
+			return fmt.Errorf("%s %w", f.path, err)
 		}
 		v.SetInt(n)
 	case reflect.Slice:
 		var list []string
 		for s := range strings.SplitSeq(text, ",") {
-			if s = strings.TrimSpace(s); s != "" {
+			if s = textfile.Trim(s); s != "" {
 				list = append(list, s)
 			}
 		}

@@ -1,12 +1,12 @@
 package config
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net/url"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -15,12 +15,10 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 	"go.yaml.in/yaml/v3"
 )
-
-// maxFileBytes bounds a configuration file.
-const maxFileBytes = 1 << 20
 
 // Sources lists the configuration inputs in increasing order of precedence.
 type Sources struct {
@@ -134,7 +132,7 @@ func DefaultLeaseFile(env []string, name string) string {
 // rank puts problems with a line first, in order of line.
 func rank(p Problem) int {
 	if p.line == 0 {
-		return maxFileBytes + 1
+		return textfile.MaxFile + 1
 	}
 	return p.line
 }
@@ -144,6 +142,8 @@ type loader struct {
 	name     string
 	lines    map[string]int
 	problems []Problem
+	// badPaths lists the settings whose path was refused. An error in reading their files would only repeat that.
+	badPaths []string
 	// syntaxError is set after a YAML syntax error. Validation is then skipped, to avoid spurious errors about
 	// missing settings.
 	syntaxError bool
@@ -165,47 +165,49 @@ func (l *loader) errorAtSetting(path, format string, args ...any) {
 
 // errorInFile is like errorAtSetting, for an error in reading or checking the file that the setting names.
 func (l *loader) errorInFile(path string, err error) {
+	if slices.Contains(l.badPaths, path) {
+		return
+	}
 	l.errorAtSetting(path, "%v", err)
 	l.problems[len(l.problems)-1].transient = !errors.Is(err, pki.ErrNotPath)
 }
 
 func (l *loader) file(path string) error {
 	l.name = path
-	f, err := os.Open(path)
-	if err != nil {
+	text, err := textfile.ReadFile(path, textfile.MaxFile)
+	if err != nil && !errors.Is(err, textfile.ErrTooLarge) {
 		return fmt.Errorf("configuration file: %w", err)
 	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
-	if err != nil {
-		return fmt.Errorf("configuration file: %w", err)
-	}
-	if len(b) > maxFileBytes {
-		l.errorAtLine(1, "the file is larger than %d bytes", maxFileBytes)
+	if err := cmp.Or(err, textfile.Check(text)); err != nil {
+		l.syntaxError = true
+		l.problems = append(l.problems, Problem{Source: path, Message: err.Error()})
 		return nil
 	}
-	d := yaml.NewDecoder(strings.NewReader(string(b)))
-	var doc, more yaml.Node
-	switch err := d.Decode(&doc); {
-	case errors.Is(err, io.EOF):
-		return nil
-	case err != nil:
-		l.syntax(err)
-		return nil
+	d := yaml.NewDecoder(bytes.NewReader(text))
+	for found := false; ; {
+		var doc yaml.Node
+		switch err := d.Decode(&doc); {
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil && found:
+			l.syntax("unexpected text after the end of the first YAML document; remove the line ... or ---", err)
+			return nil
+		case err != nil:
+			l.syntax("invalid YAML", err)
+			return nil
+		case doc.Content[0].Tag == "!!null": // an empty document has no setting to lose
+		case found:
+			l.errorAtLine(doc.Line, "unexpected second YAML document")
+			return nil
+		default:
+			found = true
+			l.mapping(doc.Content[0], reflect.TypeFor[Config](), "")
+		}
 	}
-	if err := d.Decode(&more); err == nil {
-		l.errorAtLine(more.Line, "unexpected second YAML document")
-	}
-	root := doc.Content[0]
-	if root.Tag == "!!null" {
-		return nil
-	}
-	l.mapping(root, reflect.TypeFor[Config](), "")
-	return nil
 }
 
 // syntax turns the parser's "yaml: line 3: …" into a problem with a line.
-func (l *loader) syntax(err error) {
+func (l *loader) syntax(cause string, err error) {
 	l.syntaxError = true
 	text, line := strings.TrimPrefix(err.Error(), "yaml: "), 1
 	if rest, ok := strings.CutPrefix(text, "line "); ok {
@@ -215,7 +217,7 @@ func (l *loader) syntax(err error) {
 			}
 		}
 	}
-	l.errorAtLine(line, "invalid YAML: %s", text)
+	l.errorAtLine(line, "%s: %s", cause, text)
 }
 
 // mapping reads the keys of one struct.
@@ -296,18 +298,18 @@ func (l *loader) value(path string, line int, n *yaml.Node) {
 				l.errorAtLine(item.Line, "%s must be a list of strings, got %q", path, item.Value)
 				continue
 			}
-			list = append(list, item.Value)
+			list = append(list, textfile.Trim(item.Value))
 		}
 		target.Set(reflect.ValueOf(list))
 		return
 	}
-	want := map[reflect.Kind]string{reflect.String: "!!str", reflect.Bool: "!!bool", reflect.Int: "!!int"}[f.typ.Kind()]
 	if n.Kind != yaml.ScalarNode {
 		l.errorAtLine(n.Line, "%s must be %s, not a list or a mapping", path, kindName(f.typ))
 		return
 	}
-	// String settings accept unquoted numbers, such as a node named 007.
-	if n.Tag != want && !(want == "!!str" && (n.Tag == "!!int" || n.Tag == "!!float")) {
+	// Quotes make no difference: a node can be named 007, and a template can quote a number. But false is not a path.
+	plain := slices.Contains([]string{"!!str", "!!int", "!!float", "!!timestamp"}, n.Tag)
+	if !plain && (n.Tag != "!!bool" || f.typ.Kind() != reflect.Bool) {
 		l.errorAtLine(n.Line, "%s must be %s, got %q", path, kindName(f.typ), n.Value)
 		return
 	}

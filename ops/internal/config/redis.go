@@ -1,15 +1,17 @@
 package config
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 
@@ -59,16 +61,17 @@ func (l *loader) loadRedis() {
 
 // readPassword resolves the file of a setting and returns its content without the final newline.
 func (l *loader) readPassword(path string, file *string) string {
-	return strings.TrimRight(string(l.readSetting(path, file)), "\r\n")
+	read := func(file string) ([]byte, error) { return textfile.ReadFile(file, textfile.MaxToken) }
+	return strings.TrimRight(string(l.readSetting(path, file, read)), "\r\n")
 }
 
 // readSetting resolves the file of a setting and returns its content, or nil if it is unset or unusable.
-func (l *loader) readSetting(path string, file *string) []byte {
+func (l *loader) readSetting(path string, file *string, read func(string) ([]byte, error)) []byte {
 	*file = l.resolvePath(path, *file)
 	if *file == "" {
 		return nil
 	}
-	b, err := os.ReadFile(*file)
+	b, err := read(*file)
 	switch {
 	case err != nil:
 		l.errorInFile(path, fmt.Errorf("cannot read %s: %w", path, err))
@@ -89,7 +92,7 @@ func (l *loader) loadRedisTLS() *tls.Config {
 		return nil
 	}
 	config := &tls.Config{ServerName: c.ServerName, MinVersion: tls.VersionTLS12}
-	if ca := l.readSetting("redis.ca_file", &c.CAFile); ca != nil {
+	if ca := l.readSetting("redis.ca_file", &c.CAFile, pki.ReadFile); ca != nil {
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(ca) {
 			l.errorInFile("redis.ca_file", fmt.Errorf("redis.ca_file must contain a PEM certificate (%s)", c.CAFile))
@@ -98,7 +101,8 @@ func (l *loader) loadRedisTLS() *tls.Config {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		l.errorAtSetting("redis.cert_file", "redis.cert_file and redis.key_file must be set together")
 	}
-	cert, key := l.readSetting("redis.cert_file", &c.CertFile), l.readSetting("redis.key_file", &c.KeyFile)
+	cert := l.readSetting("redis.cert_file", &c.CertFile, pki.ReadFile)
+	key := l.readSetting("redis.key_file", &c.KeyFile, pki.ReadFile)
 	if cert != nil && key != nil {
 		pair, err := tls.X509KeyPair(cert, key)
 		if err != nil {
@@ -118,7 +122,9 @@ func reloadingPair(
 	var valid atomic.Pointer[tls.Certificate]
 	valid.Store(first)
 	return func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil {
+		cert, certErr := pki.ReadFile(certFile)
+		key, keyErr := pki.ReadFile(keyFile)
+		if pair, err := tls.X509KeyPair(cert, key); cmp.Or(certErr, keyErr, err) == nil {
 			valid.Store(&pair)
 		}
 		return valid.Load(), nil

@@ -34,6 +34,10 @@ func Reference(source []byte) ([]byte, error) {
 The server reads one YAML file, given with ` + "`--config`" + `. Environment variables override the file, and
 ` + "`--set key=value`" + ` overrides both. Relative paths in the file are resolved against the file's directory.
 
+The file is one YAML document of at most 1 MiB. Nothing is expanded, so a path with
+` + "`~` or `$NAME`" + ` is refused, unless that literal name exists. Integers are decimal, even with a leading zero.
+Booleans can also be yes, no, on or off.
+
 ` + "`mortise server check-config`" + ` reports every problem with its file and line.
 ` + "`mortise server print-config`" + ` shows the effective configuration and the source of each value.
 

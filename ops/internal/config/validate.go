@@ -1,10 +1,12 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/textfile"
 )
 
 func (l *loader) check() {
@@ -19,9 +22,10 @@ func (l *loader) check() {
 	c.DataDir, c.ClusterKeyFile = l.resolvePath("data_dir", c.DataDir),
 		l.resolvePath("cluster_key_file", c.ClusterKeyFile)
 	c.PIDFile = l.resolvePath("pid_file", c.PIDFile)
-	if c.LeaseFile != "none" {
-		c.LeaseFile = l.resolvePath("lease_file", c.LeaseFile)
-	}
+	l.resolveLeaseFile()
+	l.checkNoVariables()
+	c.Mode, c.Log.Level, c.Log.Format = strings.ToLower(c.Mode), strings.ToLower(c.Log.Level),
+		strings.ToLower(c.Log.Format)
 	if c.Mode == ModeGateway && l.Origin["data_dir"] == "" {
 		c.DataDir = "" // the default directory may belong to a node on the same host
 	}
@@ -151,6 +155,9 @@ func (l *loader) checkTLS() {
 // could initialize it and install its own policy.
 func (l *loader) checkAuth() {
 	for i, credential := range l.Auth.Superusers {
+		if lower := strings.ToLower(credential); strings.HasPrefix(lower, "sha256:") {
+			credential, l.Auth.Superusers[i] = lower, lower
+		}
 		if _, err := policy.Superusers([]string{credential}); err != nil {
 			l.errorAtSetting("auth.superusers", "auth.superusers[%d] must be a certificate's URI, DNS or email SAN, "+
 				"or a hash from mortise policy token", i)
@@ -166,6 +173,19 @@ func (l *loader) checkAuth() {
 			"the risk with insecure: true (--insecure)")
 	}
 }
+
+// checkNoVariables covers the settings of free text, in which a variable would be valid but match nothing.
+func (l *loader) checkNoVariables() {
+	for _, path := range []string{
+		"auth.superusers", "tls.peer_names", "redis.username", "redis.sentinel_username", "redis.server_name",
+	} {
+		if v := bracedVariable.FindString(fmt.Sprint(find(path).get(&l.Config))); v != "" {
+			l.errorAtSetting(path, "%s has %q, which is not expanded; write the value, or set %s", path, v, Env(path))
+		}
+	}
+}
+
+var bracedVariable = regexp.MustCompile(`\$[{(]\w+[})]`)
 
 // checkListeners checks the listen addresses for syntax, port conflicts and insecure non-loopback use.
 func (l *loader) checkListeners() {
@@ -308,15 +328,6 @@ func IsLabel(v string) bool {
 	return ok
 }
 
-// resolvePath resolves a relative path from the configuration file against that file's directory. Paths from
-// other sources are unchanged.
-func (l *loader) resolvePath(path, v string) string {
-	if v == "" || filepath.IsAbs(v) || l.lines[path] == 0 {
-		return v
-	}
-	return filepath.Join(filepath.Dir(l.name), v)
-}
-
 // loadKey loads the cluster key from cluster_key or cluster_key_file.
 func (l *loader) loadKey() {
 	c := &l.Config
@@ -351,7 +362,7 @@ func ReadKeyFile(path string) (clusterkey.Keys, error) {
 	}
 	keys, err := clusterkey.Parse(string(text))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+		return nil, fmt.Errorf("%s: %w", path, cmp.Or(textfile.Check(text), err))
 	}
 	return keys, nil
 }

@@ -175,6 +175,7 @@ func (b *benchmark) addFlags(c *cobra.Command) *cobra.Command {
 	cli.Bounded(c, &cfg.TTL, "ttl", mortise.MinSessionTTL, mortise.MaxSessionTTL, "TTL of the sessions")
 	cli.Bounded(c, &b.load.Duration, "duration", time.Millisecond, 0, "length of the measurement")
 	c.Flags().StringVar(&cfg.ProfileDir, "profile-dir", "", "write CPU and heap profiles of the load processes here")
+	_ = c.MarkFlagDirname("profile-dir") // fails only for unknown flags
 	c.Flags().StringArrayVar(&b.loadCommands, "load-command", nil,
 		"`command` that runs mortise on a load host; repeat it for each host")
 	c.MarkFlagsMutuallyExclusive("load-command", "profile-dir")
@@ -235,6 +236,7 @@ func (b *benchmark) run(ctx context.Context) error {
 // selectTransport checks and applies --transport.
 func (b *benchmark) selectTransport() error {
 	help := "mortise " + b.Op + " --help"
+	b.transport = cli.Keyword(b.transport)
 	b.cfg.HTTP = b.transport == "http"
 	switch {
 	case !b.cfg.HTTP && b.transport != "grpc":

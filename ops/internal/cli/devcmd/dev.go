@@ -119,6 +119,7 @@ ends or the parent process exits, even during an outage.
 	fl.BoolVar(&f.pprof, "pprof", false,
 		"serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
+	_ = cobra.MarkFlagDirname(fl, "data") // fails only for unknown flags
 	fl.StringVar(&f.grpc, "grpc", cli.DefaultEndpoint, "gRPC listen address; must be loopback")
 	fl.StringVar(&f.http, "http", defaultHTTP, "address of HTTP/JSON and the console; must be loopback")
 	fl.StringSliceVar(&f.redis.Primaries, "redis", nil,

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -22,6 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/supervise"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -294,13 +294,13 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 	}
 	if f.permits != "" {
 		take, of, ok := strings.Cut(f.permits, "/")
-		t, err1 := strconv.Atoi(take)
-		n, err2 := strconv.Atoi(of)
+		t, err1 := textfile.Int(take)
+		n, err2 := textfile.Int(of)
 		if !ok || err1 != nil || err2 != nil || t < 1 || n < t {
 			return r, cli.Usagef(hint("--permits 2/10"), "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q",
 				f.permits)
 		}
-		r.permits = mortise.Permits{Take: t, Of: n}
+		r.permits = mortise.Permits{Take: int(t), Of: int(n)}
 	}
 	return r, rejectHandle(cmd, name)
 }

@@ -2,10 +2,10 @@ package lockcmd
 
 import (
 	"context"
-	"strconv"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 )
@@ -29,7 +29,7 @@ gateway logs the change and its reason with audit=true.
 	c.Flags().StringVar(&a.Reason, "reason", "", "reason, "+cli.InAuditLog)
 	return a.Request(cli.Require(c, "reason"), func(ctx context.Context, args []string) error {
 		name := args[0]
-		limit, err := strconv.Atoi(args[1])
+		limit, err := textfile.Int(args[1])
 		if err != nil || limit < 1 || limit > mortise.MaxPermits {
 			return cli.Usagef("mortise lock set-limit --reason TEXT "+cli.Operand(name)+" LIMIT",
 				"LIMIT must be 1 to %d, got %q", mortise.MaxPermits, args[1])

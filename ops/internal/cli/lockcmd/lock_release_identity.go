@@ -15,6 +15,7 @@ func (a app) endReservationsOf(ctx context.Context, identity, prefix string) err
 		return err
 	}
 	if len(targets) == 0 && len(unreachable) == 0 {
+		a.explainStar(prefix)
 		return cli.Errorf(cli.NotFound, "mortise policy show",
 			"identity %s has no reservations or minimum holds in the locks that you may read", identity)
 	}

@@ -124,7 +124,8 @@ func TestPlaintextTokenNeedsTheFlag(t *testing.T) {
 	}{
 		{"", "", cli.Denied},
 		{"", "1", cli.CommandStatus},
-		{"", "yes", cli.Usage},
+		{"", "Yes\r", cli.CommandStatus},
+		{"", "perhaps", cli.Usage},
 		{"--allow-plaintext-token", "", cli.CommandStatus},
 		{"--allow-plaintext-token=false", "true", cli.Denied},
 	} {

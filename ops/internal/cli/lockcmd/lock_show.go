@@ -129,7 +129,7 @@ failover, HELD can be less than the age, which is taken from the wall clock.
 	limit := cli.Bounded(c, new(1000), "limit", 1, 0, "maximum number of locks to show")
 	sortBy := c.Flags().String("sort", "name", "order of the locks: name, age or waiters")
 	return a.Listing(c, func(ctx context.Context, args []string) error {
-		order, ok := lockOrders[*sortBy]
+		order, ok := lockOrders[cli.Keyword(*sortBy)]
 		if !ok {
 			return cli.Usagef("mortise lock ls --sort age", "--sort must be name, age or waiters, got %q", *sortBy)
 		}
@@ -146,6 +146,9 @@ failover, HELD can be less than the age, which is taken from the wall clock.
 			locks, unreachable = append(locks, r.Locks...), append(unreachable, r.UnreachableShards...)
 			q.PageToken, truncated = r.NextPageToken, r.Truncated
 		}
+		if len(locks) == 0 {
+			a.explainStar(q.Prefix)
+		}
 		remedy := fmt.Sprint(*limit, " locks; raise --limit or use a longer prefix")
 		if truncated && *limit >= maxPage {
 			remedy = fmt.Sprint(maxPage, " locks; use a longer prefix")
@@ -154,6 +157,13 @@ failover, HELD can be less than the age, which is taken from the wall clock.
 		r["locks"] = locks
 		return a.Print(r, lockTable(false, locks...))
 	})
+}
+
+// explainStar is for a prefix that has matched nothing. Names can contain a *, so such a prefix is not an error.
+func (a app) explainStar(prefix string) {
+	if before, _, found := strings.Cut(prefix, "*"); found {
+		a.Logf("a * in a prefix is not a wildcard; the prefix %q matches all names that start with it", before)
+	}
 }
 
 // lockDetails is the result of lock show.

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
@@ -47,6 +48,9 @@ registered. To find a session's address, search the gateways' logs for its ID.
 		r, err := a.Locks.ListSessions(ctx, q)
 		if err != nil {
 			return err
+		}
+		if len(r.Sessions) == 0 {
+			a.explainStar(q.ClientPrefix)
 		}
 		t := cli.NewTable("ID CLIENT TTL HOLDS WAITS SHARDS")
 		for _, s := range r.Sessions {
@@ -120,6 +124,7 @@ func (a app) revoke(ctx context.Context, req *lockv1.RevokeSessionRequest) error
 // parseSessionID parses a hexadecimal session ID or a session token. Tokens are secrets and are never echoed in
 // errors.
 func parseSessionID(text string) (string, error) {
+	text = textfile.Trim(text)
 	if strings.HasPrefix(text, "s_") {
 		id, err := sessiontoken.Public(text)
 		if err != nil {
@@ -174,6 +179,7 @@ Exits with 66 if the session has none in the locks that you may read.
 			t.Add(x.Name, state, cli.Millis(x.ForMS), x.Mode, cli.If(x.Token != 0, x.Token), x.HeldBy, x.Waiters)
 		}
 		if len(rows) == 0 && len(r.UnreachableShards) == 0 {
+			a.explainStar(q.Prefix)
 			return cli.Errorf(cli.NotFound, "mortise session ls", "session %s has no holds or waits", q.Session)
 		}
 		d["id"], d["client"], d["locks"] = q.Session, client, rows

@@ -75,7 +75,9 @@ all servers.
 ` + cli.ExitCodes(78),
 		Args: cli.ExactArgs(2, "a file and a key ID"), ValidArgsFunction: completeKeyFile,
 		RunE: func(_ *cobra.Command, args []string) error {
-			return a.editKeys(args[0], func(keys clusterkey.Keys) (clusterkey.Keys, error) { return keys.Use(args[1]) })
+			return a.editKeys(args[0], func(keys clusterkey.Keys) (clusterkey.Keys, error) {
+				return keys.Use(cli.Keyword(args[1]))
+			})
 		},
 	}
 }
@@ -92,7 +94,7 @@ the longest session TTL and the longest unary acquire. Copy the file to all serv
 		Args: cli.ExactArgs(2, "a file and a key ID"), ValidArgsFunction: completeKeyFile,
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.editKeys(args[0], func(keys clusterkey.Keys) (clusterkey.Keys, error) {
-				return keys.Remove(args[1])
+				return keys.Remove(cli.Keyword(args[1]))
 			})
 		},
 	}

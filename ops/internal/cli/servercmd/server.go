@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"strconv"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -41,9 +40,8 @@ func (a app) withSources(c *cobra.Command, run func(config.Sources) error) *cobr
 	_ = c.MarkFlagFilename("config", "yaml", "yml") // fails only for unknown flags
 	c.Flags().StringArrayVar(&s.Set, "set", nil, "override a setting as key=value; repeatable")
 	c.Flags().BoolFunc("insecure", "allow non-loopback listeners without TLS", func(value string) error {
-		on, err := strconv.ParseBool(value)
-		s.Set = append(s.Set, "insecure="+strconv.FormatBool(on))
-		return err
+		s.Set = append(s.Set, "insecure="+value)
+		return nil
 	})
 	c.RunE = func(*cobra.Command, []string) error { return run(s) }
 	return c

@@ -17,6 +17,8 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -57,9 +59,9 @@ func (a app) awaitAccess(ctx context.Context, dryRun *placementv1.InitRequest) e
 // createMarker creates a ConfigMap in the namespace of this pod, and reports whether it already existed. It uses
 // server-side apply, which does both in one atomic request, and which a role can permit for a single name.
 func createMarker(ctx context.Context, name string) (existed bool, err error) {
-	namespace, namespaceErr := os.ReadFile(filepath.Join(serviceAccountDir, "namespace"))
-	token, tokenErr := os.ReadFile(filepath.Join(serviceAccountDir, "token"))
-	ca, caErr := os.ReadFile(filepath.Join(serviceAccountDir, "ca.crt"))
+	namespace, namespaceErr := textfile.ReadFile(filepath.Join(serviceAccountDir, "namespace"), textfile.MaxToken)
+	token, tokenErr := textfile.ReadToken(filepath.Join(serviceAccountDir, "token"))
+	ca, caErr := pki.ReadFile(filepath.Join(serviceAccountDir, "ca.crt"))
 	if err := errors.Join(namespaceErr, tokenErr, caErr); err != nil {
 		return false, err
 	}
@@ -79,7 +81,7 @@ func createMarker(ctx context.Context, name string) (existed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	req.Header.Set("Authorization", "Bearer "+string(token))
+	req.Header.Set("Authorization", "Bearer "+token)
 	req.Header.Set("Content-Type", "application/apply-patch+yaml")
 
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}}
