@@ -6,6 +6,7 @@ info:
     The unary calls of LockService. docs/use/http-api.md has examples, and docs/use/any-language.md the rules that a client
     must follow. Durations are whole milliseconds. Integers fit in 53 bits. A request body has at most 64 KiB,
     or 1 MiB for KeepAlive and CloseSession; unknown fields are rejected, and null counts as unset. Responses may gain fields.
+    A body is UTF-8, and a byte order mark is ignored.
 
     A response of a call has the header Mortise-Cluster-Id. A request with that header fails with the reason
     WRONG_CLUSTER at a gateway of another cluster. A TLS client certificate is an alternative to the bearer token.

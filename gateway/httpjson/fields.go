@@ -123,6 +123,9 @@ func number[T uint32 | uint64](v value, b bounds) (T, string) {
 		s = cmp.Or(*v.text, "empty")
 	}
 	n, err := strconv.ParseUint(s, 10, 64)
+	if err != nil && strings.ContainsAny(s, `".`) {
+		return 0, b.rule(s) + "; write only digits, without quotes or a point"
+	}
 	if err != nil || n != uint64(T(n)) {
 		return 0, b.rule(s)
 	}

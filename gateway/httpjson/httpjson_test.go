@@ -196,6 +196,7 @@ func TestRejections(t *testing.T) {
 		},
 		{"POST", p + "Acquire", `{"wait_ms":-1}`, 400, `wait_ms must be a whole number, 0 to 30000 over HTTP (is -1)`},
 		{"POST", p + "Acquire", `{"wait_ms":"5"}`, 400, `wait_ms must be a whole number`},
+		{"POST", p + "Acquire", `{"wait_ms":5.0}`, 400, `(is 5.0); write only digits, without quotes or a point`},
 		{"POST", p + "Acquire", `{"wait_ms":1.5}`, 400, `wait_ms must be a whole number`},
 		{
 			"POST", p + "Acquire", `{"permits":4294967296}`, 400,

@@ -46,7 +46,7 @@ func ParseCertificates(text []byte) ([]*x509.Certificate, error) {
 	}
 	switch {
 	case blocks != bytes.Count(text, []byte("-----BEGIN")):
-		return nil, errors.New("a PEM block is truncated or damaged")
+		return nil, errors.New("a PEM block is truncated or damaged, or its BEGIN or END does not start a line")
 	case blocks == 0 && textfile.Check(text) != nil:
 		return nil, fmt.Errorf("no PEM certificate found: %w", errNotText)
 	case len(certs) == 0:

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -193,7 +194,7 @@ func (l *loader) file(path string) error {
 			l.syntax("unexpected text after the end of the first YAML document; remove the line ... or ---", err)
 			return nil
 		case err != nil:
-			l.syntax("invalid YAML", err)
+			l.syntax("invalid YAML"+falseSpaceHint(text), err)
 			return nil
 		case doc.Content[0].Tag == "!!null": // an empty document has no setting to lose
 		case found:
@@ -218,6 +219,19 @@ func (l *loader) syntax(cause string, err error) {
 		}
 	}
 	l.errorAtLine(line, "%s: %s", cause, text)
+}
+
+// falseSpace matches characters that look like spaces, in the places where YAML requires spaces.
+var falseSpace = regexp.MustCompile(`(?m)^ *[\t\x{a0}]|[:-]\x{a0}`)
+
+// falseSpaceHint names a cause of syntax errors that neither an editor nor the parser's message shows.
+func falseSpaceHint(text []byte) string {
+	at := falseSpace.FindIndex(text)
+	if at == nil {
+		return ""
+	}
+	line := 1 + bytes.Count(text[:at[0]], []byte("\n"))
+	return fmt.Sprintf(" (line %d has a tab or a no-break space in place of a space)", line)
 }
 
 // mapping reads the keys of one struct.

@@ -74,6 +74,8 @@ func TestAmbiguousInputNamesTheCause(t *testing.T) {
 		{"...\nzone: a\n", "", "after the end of the first YAML document"},
 		{"---\nzone: [a\n", "", "after the end of the first YAML document"},
 		{"---\n---\nzone: a\n", "", "second YAML document"},
+		{"log:\n\tlevel: info", "", "line 4 has a tab or a no-break space"},
+		{"zone:\u00a0a\nregion: r", "", "line 3 has a tab or a no-break space"},
 		{"# caf\xe9\n", "", "line 3 is not UTF-8"},
 		{"limits:\n  calls: 1,000", "", "without a fraction or separators"},
 		{strings.Repeat("#", 1<<20), "", "larger than the limit of 1 MiB"},
