@@ -24,11 +24,11 @@ func (m *mutableMap) changeSettings(c *placementv1.ChangeSettingsRequest) (bool,
 	if err := cmp.Or(checkEdits(c), CheckActor(c.Actor, c.Reason)); err != nil {
 		return false, err
 	}
-	current, d := IndexSettings(m.Map), draftOf(m.Map)
+	d := draftOf(m.Map)
 	var changing, tested []*placementv1.SettingEdit
 	for _, e := range c.Edits {
 		if !e.CheckOnly {
-			changed, err := d.edit(current[KeyOf(e.Setting.Key)], e.Setting)
+			changed, err := d.edit(e.Setting)
 			if err != nil {
 				return false, err
 			}
@@ -50,7 +50,7 @@ func (m *mutableMap) changeSettings(c *placementv1.ChangeSettingsRequest) (bool,
 	}
 	for _, e := range changing {
 		if k := KeyOf(e.Setting.Key); k.Kind == KindPin {
-			if err := m.editPin(c, k, current[k].GetPin(), e.Setting.GetPin()); err != nil {
+			if err := m.editPin(c, k, e.Setting.GetPin()); err != nil {
 				return false, fmt.Errorf("%v: %w", k, err)
 			}
 		}
@@ -97,8 +97,8 @@ func checkEdits(c *placementv1.ChangeSettingsRequest) error {
 	return nil
 }
 
-// edit puts a copy of s into the draft, unless the draft already has an equivalent. old is the setting's current state.
-func (d *draft) edit(old, s *placementv1.Setting) (changed bool, _ error) {
+// edit puts a copy of s into the draft, unless the draft already has an equivalent.
+func (d *draft) edit(s *placementv1.Setting) (changed bool, _ error) {
 	moves := false
 	if s.Before != nil {
 		next := d.position(*s.Before)
@@ -108,7 +108,7 @@ func (d *draft) edit(old, s *placementv1.Setting) (changed bool, _ error) {
 		}
 		moves = d.position(s.Key.Name)+1 != next
 	}
-	if !moves && SameSetting(old, s) {
+	if !moves && SameSetting(d.get(KeyOf(s.Key)), s) {
 		return false, nil
 	}
 	s = proto.CloneOf(s)
@@ -121,13 +121,13 @@ func (d *draft) edit(old, s *placementv1.Setting) (changed bool, _ error) {
 	return true, nil
 }
 
-// editPin replaces old with p. One of them may be nil.
-func (m *mutableMap) editPin(c *placementv1.ChangeSettingsRequest, k Key, old, p *placementv1.Pin) error {
+// editPin sets the pin with the key k to p, or removes that pin if p is nil.
+func (m *mutableMap) editPin(c *placementv1.ChangeSettingsRequest, k Key, p *placementv1.Pin) error {
 	if p == nil {
 		_, err := m.removePin(&placementv1.RemovePinRequest{Prefix: k.Name})
 		return err
 	}
-	region := p.Region
+	old, region := find(m.Pins, func(o *placementv1.Pin) bool { return o.Prefix == k.Name }), p.Region
 	if old.GetAutomatic() && p.Automatic && !slices.Contains(p.Fallbacks, old.Region) {
 		region = old.Region
 	}
@@ -150,11 +150,10 @@ func PolicyAfter(doc *placementv1.Policy, c *placementv1.ChangeSettingsRequest) 
 	if err := checkEdits(c); err != nil {
 		return nil, err
 	}
-	m := &placementv1.Map{Settings: &placementv1.Settings{Policy: doc}}
-	current, d := IndexSettings(m), draftOf(m)
+	d := draftOf(&placementv1.Map{Settings: &placementv1.Settings{Policy: doc}})
 	for _, e := range c.Edits {
-		if k := KeyOf(e.Setting.Key); k.InPolicy() && !e.CheckOnly {
-			if _, err := d.edit(current[k], e.Setting); err != nil {
+		if KeyOf(e.Setting.Key).InPolicy() && !e.CheckOnly {
+			if _, err := d.edit(e.Setting); err != nil {
 				return nil, err
 			}
 		}

@@ -161,7 +161,8 @@ func TestChangeSettingsRejections(t *testing.T) {
 	m := testMachine(t)
 	must(t, m, request(0, teamSettings("a", 1)...))
 	good := rateQuota(quota.Name, "x", 1)
-	misnamed, placed, unanchored := identity("b", "b/", "read"), rateQuota(quota.Name, "y", 1), identity("b", "", "read")
+	misnamed, unanchored := identity("b", "b/", "read"), identity("b", "b/", "read")
+	placed := rateQuota(quota.Name, "y", 1)
 	misnamed.Key.Name, placed.Before, unanchored.Before = "c", new(""), new("gone")
 	wide := SettingOf(&placementv1.Identity{Name: "b", Certificates: []string{"spiffe://example.org/*"}})
 	for want, all := range map[string][]setting{
@@ -183,7 +184,8 @@ func TestChangeSettingsRejections(t *testing.T) {
 		"at most 258048 bytes":     {Listed(Key{KindStrictOnly, strings.Repeat("x", MaxSettingsUpdateBytes)})},
 		"strict_only pattern \"\"": {Listed(Key{KindStrictOnly, ""})},
 	} {
-		if err := wantRejection(t, m, request(0, append(all, good)...), want); strings.Contains(fmt.Sprint(err), "secret") {
+		err := wantRejection(t, m, request(0, append(all, good)...), want)
+		if strings.Contains(fmt.Sprint(err), "secret") {
 			t.Errorf("the message has a token: %v", err)
 		}
 	}
@@ -378,7 +380,7 @@ func TestPinsThatMovedOnTheirOwn(t *testing.T) {
 	m := threeRegions(t, 1)
 	automatic := SettingOf(&placementv1.Pin{Prefix: "a/", Region: "eu", Fallbacks: []string{"us"}, Automatic: true})
 	fixed := SettingOf(&placementv1.Pin{Prefix: "b/", Region: "eu", Fallbacks: []string{"us"}})
-	must(t, m, request(0, automatic, fixed))
+	must(t, m, request(0, automatic, fixed, SettingOf(&placementv1.Pin{Prefix: "c/", Region: "eu"})))
 	must(t, m, &placementv1.SetPinRequest{Prefix: "a/", Region: "us"})
 	if res := apply(t, m, request(2, automatic)); res.Changed || res.Rejected != nil || Revision(res.Map) != 2 {
 		t.Errorf("the balancer's move counts as a change: %t, %v", res.Changed, res.Rejected)
@@ -387,8 +389,35 @@ func TestPinsThatMovedOnTheirOwn(t *testing.T) {
 		Request: &placementv1.PromotePinRequest{Prefix: "b/", Region: "us", Actor: "bob"},
 	})
 	wantRejection(t, m, request(m.Map().Generation, fixed), "from which bob promoted the pin")
-	if diffs, promoted, err := Rollback(m.Map(), 2, ""); len(diffs) > 0 || len(promoted) != 1 || err != nil {
+	must(t, m, &placementv1.SetPinRequest{Prefix: "c/", Region: "eu", Automatic: new(true), Actor: "bob"},
+		&placementv1.PromotePinCommand{Request: &placementv1.PromotePinRequest{Prefix: "c/", Region: "us"}})
+	if diffs, promoted, err := Rollback(m.Map(), 2, ""); len(diffs) > 0 || len(promoted) != 2 || err != nil {
 		t.Errorf("got %v, %v, %v", diffs, promoted, err)
+	}
+}
+
+func TestPinLimitsApplyAfterAllEdits(t *testing.T) {
+	pins := func(first, n, size int) (all []setting) {
+		for i := range n {
+			all = append(all, SettingOf(&placementv1.Pin{Prefix: fmt.Sprintf("%0*d", size, first+i), Region: "eu"}))
+		}
+		return all
+	}
+	m := testMachine(t)
+	wantRejection(t, m, request(0, pins(0, 600, 16)...), "prefixes of at most 8192 bytes in total")
+	must(t, m, request(0, pins(0, MaxPins-1, 4)...))
+	another := pins(MaxPins, 1, 4)
+	wantRejection(t, m, request(0, another...), "pins must be at most 1024")
+	must(t, m, request(0, another[0], Absent(Key{KindPin, "0000"})))
+}
+
+func TestNewlyMisplaced(t *testing.T) {
+	m := threeRegions(t, 1)
+	must(t, m, request(0, SettingOf(&placementv1.Pin{Prefix: "a/", Region: "us"})))
+	before := m.Map()
+	must(t, m, request(0, SettingOf(&placementv1.Pin{Prefix: "b/", Region: "us"})))
+	if got := NewlyMisplaced(before, m.Map()); len(got) != 1 || got[0].Pin.Prefix != "b/" {
+		t.Errorf("got %v", got)
 	}
 }
 

@@ -54,13 +54,12 @@ func teamOf(k Key, owner string) string {
 
 // diffSettings is Diff without Difference.Team.
 func diffSettings(from, to *placementv1.Map) []Difference {
-	before, after := IndexSettings(from), IndexSettings(to)
-	placed := placeIdentities(from.GetSettings().GetPolicy().GetIdentities(),
-		to.GetSettings().GetPolicy().GetIdentities())
+	a, b := draftOf(from), draftOf(to)
+	before, after := a.without(b).index(), b.without(a).index()
 	var moves, diffs []Difference
-	for _, s := range placed {
+	for _, s := range placeIdentities(a.identities, b.identities) {
 		k := KeyOf(s.Key)
-		moves = append(moves, Difference{Key: k, Old: before[k], New: s})
+		moves = append(moves, Difference{Key: k, Old: a.get(k), New: s})
 		delete(before, k)
 		delete(after, k)
 	}

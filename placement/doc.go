@@ -22,7 +22,8 @@
 //   - M8. Node names, node addresses and join nonces are unique.
 //   - M9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. A shard lists all
 //     replicas that its operator refers to. The replicas that the operator adds are listed as learners.
-//   - M10. The cluster-wide settings are within their bounds.
+//   - M10. The cluster-wide settings are within their bounds. Teams are strictly sorted by name, and no setting has
+//     two owners.
 //
 // The commands maintain these further invariants:
 //
@@ -65,6 +66,9 @@
 //   - M25. Generations and IDs are unique only within one history of the map, which Lineage identifies. A server
 //     switches to another history only if a recovery of the meta shard created that history, and only if the server's
 //     own side of the cluster has had no leader of the meta shard since that recovery.
+//   - M26. From TeamsVersion, Changes lists every change of a setting after the generation ChangesSince, whichever
+//     command made the change. Below that version the map has neither teams nor changes. See
+//     docs/internals/settings.md.
 //
 // # Commands
 //

@@ -6,6 +6,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
+	"google.golang.org/protobuf/proto"
 )
 
 // draft holds the settings of a map while they are edited. It owns its lists but shares their elements, and it
@@ -32,6 +33,87 @@ func draftOf(m *placementv1.Map) *draft {
 		keys:     slices.Clone(revoked.GetKeys()), certificates: slices.Clone(revoked.GetCertificates()),
 		tokens: slices.Clone(revoked.GetTokens()), claims: slices.Clone(revoked.GetOidc()),
 	}
+}
+
+func (d *draft) list() []*placementv1.Setting {
+	all := appendSettings(nil, d.teams)
+	all = appendSettings(all, d.issuers)
+	all = appendSettings(all, d.identities)
+	all = appendSettings(all, d.quotas)
+	all = appendSettings(all, d.pins)
+	for kind := KindStrictOnly; kind <= KindRevokedToken; kind++ {
+		for _, name := range *d.listOf(kind) {
+			all = append(all, Listed(Key{kind, name}))
+		}
+	}
+	return appendSettings(all, d.claims)
+}
+
+func appendSettings[V proto.Message](all []*placementv1.Setting, values []V) []*placementv1.Setting {
+	for _, v := range values {
+		all = append(all, SettingOf(v))
+	}
+	return all
+}
+
+func (d *draft) index() map[Key]*placementv1.Setting {
+	all := d.list()
+	index := make(map[Key]*placementv1.Setting, len(all))
+	for _, s := range all {
+		index[KeyOf(s.Key)] = s
+	}
+	return index
+}
+
+// without returns a draft with the elements of d that other does not share. A change replaces few of many elements.
+func (d *draft) without(other *draft) *draft {
+	return &draft{
+		teams: unshared(d.teams, other.teams), issuers: unshared(d.issuers, other.issuers),
+		identities: unshared(d.identities, other.identities), quotas: unshared(d.quotas, other.quotas),
+		pins: unshared(d.pins, other.pins), patterns: unshared(d.patterns, other.patterns),
+		keys: unshared(d.keys, other.keys), certificates: unshared(d.certificates, other.certificates),
+		tokens: unshared(d.tokens, other.tokens), claims: unshared(d.claims, other.claims),
+	}
+}
+
+func unshared[V comparable](list, other []V) []V {
+	if slices.Equal(list, other) {
+		return nil
+	}
+	shared := make(map[V]bool, len(other))
+	for _, v := range other {
+		shared[v] = true
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(v V) bool { return shared[v] })
+}
+
+// get returns a setting of a known kind, or nil if it is absent.
+func (d *draft) get(k Key) *placementv1.Setting {
+	switch k.Kind {
+	case KindTeam:
+		return getElement(d.teams, (*placementv1.Team).GetName, k.Name)
+	case KindIssuer:
+		return getElement(d.issuers, (*placementv1.Issuer).GetName, k.Name)
+	case KindIdentity:
+		return getElement(d.identities, (*placementv1.Identity).GetName, k.Name)
+	case KindClientQuota, KindNameQuota, KindPrefixQuota:
+		return getElement(d.quotas, quotaKey, k)
+	case KindPin:
+		return getElement(d.pins, (*placementv1.Pin).GetPrefix, k.Name)
+	case KindRevokedClaim:
+		return getElement(d.claims, claimName, k.Name)
+	}
+	if slices.Contains(*d.listOf(k.Kind), k.Name) {
+		return Listed(k)
+	}
+	return nil
+}
+
+func getElement[V proto.Message, K comparable](list []V, keyOf func(V) K, key K) *placementv1.Setting {
+	if i := slices.IndexFunc(list, func(v V) bool { return keyOf(v) == key }); i >= 0 {
+		return SettingOf(list[i])
+	}
+	return nil
 }
 
 // put adds, replaces or removes a setting, whose value must match its key. It appends an identity whose next identity

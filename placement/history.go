@@ -50,12 +50,16 @@ func (m *mutableMap) recordChange(old *placementv1.Map, e *placementv1.Command) 
 			m.AdminsVersion = m.Settings.GetVersion()
 		}
 	}
-	if len(c.Undo) == 0 {
-		return
-	}
 	request := commandOf(e)
 	if promotion := e.GetPromotePin(); promotion != nil {
 		request, c.Promotion = promotion.Request, true
+		// The region of an automatic pin is no difference, but a rollback must not return to the lost region.
+		if p := PinOf(old, promotion.Request.GetPrefix()); p.Region != promotion.Request.GetRegion() {
+			c.Undo = []*placementv1.Setting{SettingOf(p)}
+		}
+	}
+	if len(c.Undo) == 0 {
+		return
 	}
 	if q, ok := request.(interface {
 		GetActor() string

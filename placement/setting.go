@@ -154,40 +154,10 @@ func valueOf(s *placementv1.Setting) proto.Message {
 
 // ListSettings returns the settings of m by kind, with the identities in the order of the policy. The result shares
 // memory with m.
-func ListSettings(m *placementv1.Map) []*placementv1.Setting {
-	doc := m.GetSettings().GetPolicy()
-	all := appendSettings(nil, m.GetTeams())
-	all = appendSettings(all, doc.GetIssuers())
-	all = appendSettings(all, doc.GetIdentities())
-	all = appendSettings(all, m.GetSettings().GetQuotas().GetQuotas())
-	all = appendSettings(all, m.GetPins())
-	for i, names := range [][]string{
-		m.GetSettings().GetStrictOnly().GetPatterns(),
-		doc.GetRevoked().GetKeys(), doc.GetRevoked().GetCertificates(), doc.GetRevoked().GetTokens(),
-	} {
-		for _, name := range names {
-			all = append(all, Listed(Key{KindStrictOnly + placementv1.SettingKind(i), name}))
-		}
-	}
-	return appendSettings(all, doc.GetRevoked().GetOidc())
-}
-
-func appendSettings[V proto.Message](all []*placementv1.Setting, values []V) []*placementv1.Setting {
-	for _, v := range values {
-		all = append(all, SettingOf(v))
-	}
-	return all
-}
+func ListSettings(m *placementv1.Map) []*placementv1.Setting { return draftOf(m).list() }
 
 // IndexSettings returns the result of ListSettings by key.
-func IndexSettings(m *placementv1.Map) map[Key]*placementv1.Setting {
-	all := ListSettings(m)
-	index := make(map[Key]*placementv1.Setting, len(all))
-	for _, s := range all {
-		index[KeyOf(s.Key)] = s
-	}
-	return index
-}
+func IndexSettings(m *placementv1.Map) map[Key]*placementv1.Setting { return draftOf(m).index() }
 
 // SameSetting reports whether two states of one setting have the same effect. nil is absent. Setting.before is ignored.
 func SameSetting(a, b *placementv1.Setting) bool {

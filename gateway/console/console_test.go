@@ -383,3 +383,19 @@ func TestPagesShowReservation(t *testing.T) {
 		}
 	})
 }
+
+func TestPolicyPageDoesNotGrowWithTeams(t *testing.T) {
+	pageBytes := func(teams int) int {
+		doc := new(placementv1.Policy)
+		for i := range teams {
+			doc.Identities = append(doc.Identities, &placementv1.Identity{Name: fmt.Sprint("team-", i)})
+		}
+		m := &placementv1.Map{Settings: &placementv1.Settings{Policy: doc}}
+		return len(get(t, map[string]proto.Message{
+			"ClusterStatus": statusWithout(t), "GetMap": &placementv1.GetMapResponse{Map: m},
+		}, "/ui/policy", false))
+	}
+	if small, large := pageBytes(150), pageBytes(1500); large > 2*small {
+		t.Errorf("the page has %d bytes with 150 teams, and %d with 1,500", small, large)
+	}
+}

@@ -25,6 +25,12 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 		}
 	})
 	m := c.init(2)
+	c.eventually("a team is added", func() bool {
+		for _, n := range c.nodes {
+			_, _ = n.member.Load().Proposer.Propose(t.Context(), addTeams(0, 1)) // only the leader accepts it
+		}
+		return len(c.nodes[0].maps.Get().Teams) == 1
+	})
 	g := &testGateway{c: c}
 	var names []string // of shard 1
 	for i := 0; len(names) < 3; i++ {
@@ -76,6 +82,9 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	if s := m.Shards[0]; len(s.Replicas) != 1 || s.Replicas[0].Id <= was.NextReplicaId || s.Replicas[0].Node != 1 ||
 		m.Generation <= was.Generation+1000 {
 		t.Fatalf("unexpected map after the recovery: %v", m)
+	}
+	if m.Settings.GetPolicy() == nil || len(m.Teams) != 1 || len(m.Changes) != 1 {
+		t.Errorf("the recovery has lost settings: %v", m)
 	}
 
 	// The placement driver is disabled. Commit the recovery of the lock shard, and crash once its map is stored. The

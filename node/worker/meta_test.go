@@ -238,3 +238,14 @@ func TestSimultaneousPreVotes(t *testing.T) {
 		}
 	}
 }
+
+func TestMetaShardSnapshotsEarly(t *testing.T) {
+	s := newSim(t, 44, 3, 1, func(s *sim) { s.policy = SnapshotPolicy{} })
+	n := s.waitLeader(0)
+	for id := uint64(1); id <= maxMetaEntries*5/4; id++ {
+		update := &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new(fmt.Sprint("h:", id))}
+		n.in.Calls = append(n.in.Calls, Call{ID: id, Propose: update})
+		s.until(second, "the proposal", func() bool { _, ok := s.results[id]; return ok })
+	}
+	s.until(5*second, "a snapshot", func() bool { return n.w.Counters().SnapshotsWritten > 0 })
+}

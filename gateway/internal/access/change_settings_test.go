@@ -95,7 +95,8 @@ func TestChangeSettingsLockout(t *testing.T) {
 		}
 
 		open := newMetaRig(t, "")
-		open.expect(codes.FailedPrecondition, api.Caller{}, edits(placement.SettingOf(&placementv1.Identity{Name: "a"})))
+		first := edits(placement.SettingOf(&placementv1.Identity{Name: "a"}))
+		open.expect(codes.FailedPrecondition, api.Caller{}, first)
 	})
 }
 
