@@ -173,6 +173,15 @@ func (f *fakePlacement) UpdateSettings(
 	return &placementv1.UpdateSettingsResponse{Settings: q.Settings}, nil
 }
 
+func (f *fakePlacement) ChangeSettings(
+	_ context.Context, q *placementv1.ChangeSettingsRequest,
+) (_ *placementv1.ChangeSettingsResponse, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.m, err = placement.Preview(f.m, q)
+	return &placementv1.ChangeSettingsResponse{Revision: placement.Revision(f.m)}, err
+}
+
 func (f *fakePlacement) begin(shard uint32, by string) uint64 {
 	o := &placementv1.Operator{
 		Id: f.m.NextOperatorId, Kind: placementv1.OperatorKind_OPERATOR_KIND_MOVE, Shard: shard, Actor: by,
@@ -311,7 +320,7 @@ func TestScripts(t *testing.T) {
 		cli.Unreachable: "unreachable"}
 	clusters := map[string]*fakePlacement{"pins.txt": newFakeRegions(t, ""), "lostregion.txt": newFakeRegions(t, "us")}
 	clusters["lostregion.txt"].failures = 1
-	clusters["goals.txt"] = newFakeGoals(t)
+	clusters["goals.txt"], clusters["quotas.txt"] = newFakeGoals(t), newFakeRegions(t, "")
 	datadriven.Walk(t, "testdata/scripts", func(t *testing.T, file string) {
 		env := servePlacement(t, cmp.Or(clusters[filepath.Base(file)], newFakePlacement()))
 		datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) (output string) {

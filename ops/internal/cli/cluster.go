@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
@@ -36,6 +37,24 @@ func (a *App) StatusIfAvailable(ctx context.Context) *placementv1.ClusterStatusR
 // Map returns the whole placement map. It fails for a tenant, whose part would look like an empty cluster.
 func (a *App) Map(ctx context.Context) (*placementv1.Map, error) {
 	r, err := a.getMap(ctx)
+	return a.wholeMap(r, err)
+}
+
+// CurrentMap is like Map, but waits up to the request timeout for a map that the meta shard's leader has confirmed.
+func (a *App) CurrentMap(ctx context.Context) (*placementv1.Map, error) {
+	for end := time.Now().Add(a.Timeout); time.Now().Before(end); {
+		r, err := a.Placement.GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
+		if !r.GetPossiblyStale() || r.GetRestricted() {
+			return a.wholeMap(r, err)
+		}
+		if err := a.Sleep(ctx, PollInterval); err != nil {
+			return nil, err
+		}
+	}
+	return nil, Errorf(Unreachable, "mortise cluster status", "%s: the meta shard has no leader that responds", a.Op)
+}
+
+func (a *App) wholeMap(r *placementv1.GetMapResponse, err error) (*placementv1.Map, error) {
 	if r.GetRestricted() {
 		return nil, Errorf(Denied, GrantHint, `%s requires a grant on the whole cluster (prefix "")`, a.Op)
 	}

@@ -51,6 +51,9 @@ var (
 
 // jsonValue converts the value of a key to maps, slices and scalars.
 func jsonValue(key string, v reflect.Value, m *placementv1.Map) any {
+	if v.IsValid() && v.Type() == reflect.TypeFor[json.RawMessage]() {
+		return v.Interface()
+	}
 	switch v.Kind() {
 	case reflect.Invalid:
 		return nil

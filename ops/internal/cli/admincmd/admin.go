@@ -5,13 +5,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
+	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/spf13/cobra"
 )
 
@@ -22,7 +23,7 @@ func Commands(shared *cli.App) []*cobra.Command {
 	a := app{shared}
 	return []*cobra.Command{
 		newCluster(a), newNode(a), newShard(a), newPin(a), newStrictOnly(a), newPolicy(a), newQuota(a), newRegion(a),
-		newOperator(a), newHot(a), newDebug(a), newRecover(a),
+		newTeam(a), newSettings(a), newOperator(a), newHot(a), newDebug(a), newRecover(a),
 	}
 }
 
@@ -91,10 +92,11 @@ func (a app) waitFor(ctx context.Context, pending func(placementState) string) (
 
 // findNode looks up a node by name, then by ID.
 func findNode(m *placementv1.Map, name string) (*placementv1.Node, error) {
+	name = strings.TrimSpace(name)
 	if i := slices.IndexFunc(m.Nodes, func(n *placementv1.Node) bool { return n.Name == name }); i >= 0 {
 		return m.Nodes[i], nil
 	}
-	id, _ := strconv.ParseUint(name, 10, 64) // no node has ID 0
+	id, _ := textfile.Uint(name, 64) // no node has ID 0
 	if n := placement.NodeByID(m, id); n != nil {
 		return n, nil
 	}
@@ -126,7 +128,7 @@ func (a app) nodeNames(ctx context.Context, _ string) (names []string, err error
 
 // parseShardID parses a shard ID argument.
 func parseShardID(text string) (uint32, error) {
-	id, err := strconv.ParseUint(text, 10, 32)
+	id, err := textfile.Uint(text, 32)
 	if err != nil {
 		return 0, cli.Usagef("mortise shard ls", "the shard must be a number, got %q", text)
 	}

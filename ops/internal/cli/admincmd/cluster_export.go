@@ -5,13 +5,17 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
+	"slices"
 
 	"github.com/mortise-lock/mortise/internal/atomicfile"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/teamfile"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 )
 
 func newClusterExport(a app) *cobra.Command {
@@ -19,8 +23,10 @@ func newClusterExport(a app) *cobra.Command {
 		Use:   "export FILE",
 		Short: "Save the configuration for a replacement cluster",
 		Long: cli.Example("mortise cluster export cluster.json") +
-			`Writes the pins, the access policy, the quotas, the strict-only patterns, the balancer's
-limits and a bound on the fencing tokens to FILE, or with "-" to standard output.
+			`Writes the pins, the access policy, the quotas, the strict-only patterns, the teams, the
+balancer's limits and a bound on the fencing tokens to FILE, or with "-" to standard
+output. It omits the history of the settings.
+
 'mortise server init --from FILE' creates a new cluster with them. The export needs
 one reachable node and no quorum. The cluster keeps running, and the file stays
 usable; export again after changing the configuration or promoting a pin.
@@ -71,15 +77,83 @@ func (a app) writeExport(path string, e *placementv1.ClusterExport) error {
 	return atomicfile.Write(path, text.Bytes(), 0o600)
 }
 
+const (
+	maxExportBytes = 32 << 20
+	// maxExportValues bounds the memory for an export, since a value of three bytes can take 200 bytes when decoded.
+	maxExportValues = 800_000
+	// maxInitBytes leaves room in a gateway's largest request for the other fields of an init.
+	maxInitBytes = 1000 << 10
+)
+
 // ReadExport rejects unknown fields, because a new cluster must not lose part of its configuration silently.
 func ReadExport(path string) (*placementv1.ClusterExport, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadFile(path, maxExportBytes)
 	if err != nil {
 		return nil, err
+	}
+	if err := textfile.Check(text); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if bytes.Count(text, []byte(","))+bytes.Count(text, []byte("{")) > maxExportValues {
+		return nil, fmt.Errorf("%s must have at most %d values", path, maxExportValues)
 	}
 	e := new(placementv1.ClusterExport)
 	if err := protojson.Unmarshal(text, e); err != nil {
 		return nil, fmt.Errorf("%s is not an export that this build can read: %w", path, err)
 	}
 	return e, nil
+}
+
+// InitialPart returns the part of an export that fits in an init; RestoreRest applies the remainder. The part of a
+// large export has the whole deny list but only the admins' identities, so it admits no client that e denies.
+func InitialPart(e *placementv1.ClusterExport) *placementv1.ClusterExport {
+	if proto.Size(e) <= maxInitBytes {
+		return e
+	}
+	part := proto.CloneOf(e)
+	part.Teams = nil
+	if s := part.Settings; s != nil {
+		s.Quotas = nil
+	}
+	if doc := part.Settings.GetPolicy(); len(doc.GetIdentities()) > 0 { // a policy must not be empty
+		doc.Identities = append(doc.Identities[:1], slices.DeleteFunc(doc.Identities[1:],
+			func(id *placementv1.Identity) bool { return !teamfile.Administers(id) })...)
+	}
+	return part
+}
+
+// restoreReason marks the changes of RestoreRest in the history.
+const restoreReason = "server init --from"
+
+// RestoreRest gives a new cluster the settings of an export, which may be nil, that InitialPart has omitted. It
+// completes an interrupted run, unless an admin has changed the settings since.
+func RestoreRest(ctx context.Context, shared *cli.App, e *placementv1.ClusterExport) error {
+	if proto.Size(e) <= maxInitBytes {
+		return nil
+	}
+	a := app{shared}
+	m, err := a.teamsMap(ctx)
+	if err != nil || m.PredecessorId != e.ClusterId {
+		return err
+	}
+	rest := placement.Diff(m, &placementv1.Map{Pins: m.Pins, Settings: e.Settings, Teams: e.Teams})
+	if len(rest) == 0 {
+		return nil
+	}
+	if slices.ContainsFunc(m.Changes, func(c *placementv1.SettingsChange) bool { return c.Reason != restoreReason }) {
+		a.Logf("admins have changed the cluster, which differs from the export in %s", cli.Plural(len(rest), "setting"))
+		return nil
+	}
+	a.Reason = restoreReason
+	p, err := a.propose(m, separately(placement.Edits(rest, m.Generation)),
+		proposalRules{invalid: cli.Failed, help: "mortise server init --help", allowOverlap: true})
+	if err == nil {
+		_, err = a.commit(ctx, p)
+	}
+	if err != nil {
+		a.Logf("the cluster lacks some of the export's identities, quotas and teams; rerun the command")
+		return err
+	}
+	a.Logf("restored %s", cli.Plural(len(rest), "further setting"))
+	return nil
 }

@@ -5,11 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/spf13/cobra"
 )
 
@@ -130,7 +130,7 @@ change again; 'mortise shard balance pause' prevents that.
 
 func (a app) cancelOperator(ctx context.Context, args []string) error {
 	const list = "mortise operator ls"
-	id, err := strconv.ParseUint(args[0], 10, 64)
+	id, err := textfile.Uint(args[0], 64)
 	if err != nil {
 		return cli.Usagef(list, "the operator must be a number, got %q", args[0])
 	}

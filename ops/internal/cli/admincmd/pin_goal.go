@@ -20,6 +20,7 @@ func goalNames(context.Context, string) ([]string, error) {
 
 // parseGoal reports whether a value of --survive is the goal region.
 func parseGoal(name string) (survivesRegion bool, _ error) {
+	name = strings.ToLower(strings.TrimSpace(name))
 	survivesRegion = name == placement.GoalName(true)
 	if name != placement.GoalName(survivesRegion) {
 		return false, cli.Usagef("mortise pin set --help", "--survive must be zone or region, got %q", name)

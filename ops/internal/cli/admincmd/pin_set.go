@@ -5,10 +5,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/teamfile"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/spf13/cobra"
 )
@@ -71,6 +73,7 @@ func (a app) rehome(
 	}
 	plan += describeGoalChange(m, pin) + "\n" + r.effect()
 	WarnIfUnreplicated(a.App, m, pin)
+	a.warnIfOwned(m, placement.Key{Kind: placement.KindPin, Name: prefix})
 	if a.DryRun {
 		return a.Print(r, plan, latencyTable(r.Latencies), "dry run: nothing was changed")
 	}
@@ -173,13 +176,16 @@ hour.
 	a.Complete(c, a.activePrefixes, a.regions)
 	a.CompleteFlag(c, "fallback", a.regions)
 	return a.Change(c, pinFlags, func(ctx context.Context, args []string) error {
-		q := &placementv1.SetPinRequest{Prefix: args[0], Region: args[1]}
+		q := &placementv1.SetPinRequest{Prefix: args[0], Region: strings.TrimSpace(args[1])}
 		if err := checkPrefix(q.Prefix); err != nil {
 			return err
 		}
 		m, err := a.VisibleMap(ctx)
 		if err != nil {
 			return err
+		}
+		if err := teamfile.CheckPrefix(q.Prefix); err != nil && placement.PinByPrefix(m, q.Prefix) == nil {
+			return cli.Usagef("mortise help pin", "%v", err)
 		}
 		for _, r := range append([]string{q.Region}, *fallbacks...) {
 			if err := checkRegion(m, r); err != nil {

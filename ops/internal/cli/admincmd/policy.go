@@ -5,13 +5,16 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
+	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/teamfile"
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 )
 
 func newPolicy(a app) *cobra.Command {
@@ -44,26 +47,18 @@ See docs/operate/access.md for bearer tokens, OIDC, and the way back from a lock
 
 // policyChange is the result of the commands that change the policy.
 type policyChange struct {
-	Digest         string
-	DryRun         bool
-	Added, Removed []string
-	// RemainingSuperusers are the credentials whose access the change fails to reduce.
-	RemainingSuperusers []string
-}
-
-func (c policyChange) String() string {
-	var b strings.Builder
-	for _, line := range c.Removed {
-		b.WriteString("- " + line + "\n")
-	}
-	for _, line := range c.Added {
-		b.WriteString("+ " + line + "\n")
-	}
-	return b.String()
+	settingsChange
+	Digest string
 }
 
 var policyFlags = cli.ChangeFlags{
-	Reason: cli.InAuditLog, DryRun: "check the policy and show the differences without applying it",
+	Reason: inHistory, DryRun: "check the policy and show the differences without applying it",
+}
+
+var policyRules = proposalRules{
+	invalid: cli.Usage, help: "mortise help policy", allowOverlap: true,
+	staleHint: "repeat your edit in a new output of 'mortise policy show', or delete the revision from the file to " +
+		"overwrite the other change",
 }
 
 func newPolicyApply(a app) *cobra.Command {
@@ -78,6 +73,10 @@ the credentials and grants that it adds and removes. A policy is rejected unless
 keeps your own credential an admin of the cluster. Revocations stay in force even if
 the file omits them; see 'mortise policy unrevoke'.
 
+A file from 'mortise policy show' has a revision, and is rejected if it would undo a
+later change. A file without a revision overwrites all changes. To let several admins
+or pipelines work at once, give each team a file; see 'mortise team'.
+
 Streams with a removed credential end at once, and their locks expire within one
 session TTL. An identity that loses a grant keeps its holds until it releases them.
 A superuser keeps all access until it is revoked, which the command warns about.
@@ -85,87 +84,96 @@ A superuser keeps all access until it is revoked, which the command warns about.
 		Args: cli.ExactArgs(1, "one file"),
 	}
 	c.ValidArgsFunction = cobra.FixedCompletions([]string{"yaml", "yml", "json"}, cobra.ShellCompDirectiveFilterFileExt)
+	prune := c.Flags().Bool("prune", false, "allow the removal of identities and issuers that belong to teams")
 	return a.Change(c, policyFlags, func(ctx context.Context, args []string) error {
 		doc, err := a.readPolicy(args[0])
 		if err != nil {
 			return err
 		}
-		return a.changePolicy(ctx, false, func(current *placementv1.Policy) (*placementv1.Policy, error) {
-			doc.Revoked = mergeRevoked(current.Revoked, doc.Revoked, nil)
-			return doc, nil
-		})
+		m, err := a.adminMap(ctx)
+		if err != nil {
+			return err
+		}
+		base, err := a.baseRevision(m, args[0], doc.Revision)
+		if err != nil {
+			return err
+		}
+		differences := slices.DeleteFunc(diffPolicies(m.Settings.GetPolicy(), doc.Policy),
+			func(d placement.Difference) bool { return d.Key.IsRevocation() && d.New == nil })
+		edits := placement.Edits(differences, cmp.Or(base.Generation, m.Generation))
+		p, err := a.propose(m, separately(edits), policyRules)
+		if err != nil {
+			return err
+		}
+		for _, d := range p.differences {
+			if d.New == nil && d.Team != "" && !*prune {
+				return cli.Failf("mortise team rm "+d.Team+", or rerun with --prune",
+					"%s: the file lacks the %v, which belongs to the team %s", a.Op, d.Key, d.Team)
+			}
+		}
+		return a.changePolicy(ctx, p, false)
 	})
 }
 
-// changePolicy shows and applies the result of edit, which receives a copy of the current policy, or an empty one.
-// force allows it to revoke the keys of running nodes.
-func (a app) changePolicy(
-	ctx context.Context, force bool, edit func(*placementv1.Policy) (*placementv1.Policy, error),
-) error {
-	m, err := a.Map(ctx)
+// diffPolicies compares two policies. Either may be nil.
+func diffPolicies(from, to *placementv1.Policy) []placement.Difference {
+	return placement.Diff(&placementv1.Map{Settings: &placementv1.Settings{Policy: from}},
+		&placementv1.Map{Settings: &placementv1.Settings{Policy: to}})
+}
+
+// readPolicy reads and validates a policy file, or standard input for "-".
+func (a app) readPolicy(path string) (doc teamfile.Policy, _ error) {
+	name, text, err := teamfile.Read(path, a.In, teamfile.MaxPolicyBytes)
 	if err != nil {
+		return doc, &cli.Error{Kind: cli.BadConfig, Err: err}
+	}
+	doc, err = teamfile.ParsePolicy(name, text)
+	if err != nil {
+		return doc, &cli.Error{Kind: cli.BadConfig, Err: err, Next: "mortise help policy"}
+	}
+	a.warn(name, doc.Warnings(time.Now()))
+	return doc, nil
+}
+
+// changePolicy shows and applies a change of the policy. force allows it to revoke the keys of running nodes.
+func (a app) changePolicy(ctx context.Context, p *proposal, force bool) error {
+	var keys []string
+	for _, d := range p.differences {
+		if d.Key.Kind == placement.KindRevokedKey && d.New != nil && !force {
+			keys = append(keys, d.Key.Name)
+		}
+	}
+	if err := a.checkNodeKeys(ctx, keys); err != nil {
 		return err
 	}
-	shown := m.Settings.GetPolicy()
-	doc, err := edit(policy.AsWritten(cmp.Or(shown, new(placementv1.Policy))))
-	if err != nil {
+	a.warnIfOwned(p.before, keysOf(p.differences)...)
+	result, err := a.review(ctx, p, "this will change the policy", policyRules)
+	switch change := (policyChange{result, policy.Digest(p.after.Settings.GetPolicy())}); {
+	case err != nil:
 		return err
-	}
-	replace := func(s *placementv1.Settings) (*placementv1.Settings, error) {
-		if now := s.GetPolicy(); !proto.Equal(now, shown) && !proto.Equal(policy.AsWritten(now), doc) {
-			return nil, cli.Failf("", "%s: another admin has just changed the policy", a.Op)
-		}
-		return &placementv1.Settings{Policy: doc}, nil
-	}
-	checked, err := a.updateSettings(ctx, true, replace)
-	if err != nil {
-		return cli.WithHint(err, "mortise help policy")
-	}
-	if !force {
-		if err := a.checkNodeKeys(ctx, mergeRevoked(doc.Revoked, nil, shown.GetRevoked()).GetKeys()); err != nil {
-			return err
-		}
-	}
-	change := policyChange{Digest: policy.Digest(doc), DryRun: a.DryRun,
-		RemainingSuperusers: checked.RemainingSuperusers}
-	change.Removed, change.Added = diffPolicies(shown, doc)
-	for _, credential := range change.RemainingSuperusers {
-		flag := "--san"
-		if _, isToken := policy.ParseHash(credential); isToken {
-			flag = "--token-hash"
-		}
-		a.Logf("warning: %s keeps all access, because auth.superusers lists it; to end that, run "+
-			"mortise policy revoke %s '%[1]s'", credential, flag)
-	}
-	plan := "this will replace the policy"
-	switch {
-	case shown == nil:
-		plan = "this will install the first policy, which denies all clients that it does not list"
-	case proto.Equal(policy.AsWritten(shown), doc):
+	case len(p.differences) == 0:
 		return a.Printf(change, "policy %s is already in force", change.Digest)
+	case a.DryRun:
+		return a.Printf(change, "%sdry run: nothing was changed", change.describe())
+	default:
+		return a.Printf(change, "policy %s is in force", change.Digest)
 	}
-	if a.DryRun {
-		return a.Printf(change, "%vdry run: nothing was changed", change)
-	}
-	if err := a.Confirm("%s", strings.TrimSpace(plan+"\n"+change.String())); err != nil {
-		return err
-	}
-	if _, err := a.updateSettings(ctx, false, replace); err != nil {
-		return cli.WithHint(err, "mortise help policy")
-	}
-	return a.Printf(change, "policy %s is in force", change.Digest)
 }
 
 // clusterPolicy returns the policy in force.
-func (a app) clusterPolicy(ctx context.Context) (*placementv1.Policy, error) {
+func (a app) clusterPolicy(ctx context.Context) (teamfile.Policy, error) {
 	m, err := a.Map(ctx)
-	if doc := m.GetSettings().GetPolicy(); err != nil || doc != nil {
-		return policy.AsWritten(doc), err
+	if err != nil {
+		return teamfile.Policy{}, err
 	}
-	// The map lacks the policy also for callers that may not see it. An empty dry run tells the two cases apart.
-	_, err = a.Driver.UpdateSettings(ctx,
-		&placementv1.UpdateSettingsRequest{Settings: new(placementv1.Settings), DryRun: true})
-	return nil, cmp.Or(err, cli.Errorf(cli.NotFound, "mortise help policy", "the cluster has no policy"))
+	if doc := m.Settings.GetPolicy(); doc != nil {
+		return teamfile.Policy{Policy: policy.AsWritten(doc), Revision: revisionOf(m)}, nil
+	}
+	return teamfile.Policy{}, cmp.Or(a.requireAdmin(ctx, m), errNoPolicy())
+}
+
+func errNoPolicy() error {
+	return cli.Errorf(cli.NotFound, "mortise help policy", "the cluster has no policy")
 }
 
 func newPolicyShow(a app) *cobra.Command {
@@ -174,8 +182,8 @@ func newPolicyShow(a app) *cobra.Command {
 		Short: "Print the access policy",
 		Long: cli.Example("mortise policy show") +
 			`Prints the policy as YAML, or as JSON with -o json. 'mortise policy apply' accepts
-both. The digest in the first line also appears in audit records. Only admins of the
-cluster can read the policy.
+both, and uses the revision to detect later changes. The first line has a digest of
+the policy. Only admins of the cluster can read the policy.
 ` + cli.ExitCodes(66, 69, 77),
 	}
 	return a.Query(c, func(ctx context.Context, _ []string) error {
@@ -183,11 +191,17 @@ cluster can read the policy.
 		if err != nil {
 			return err
 		}
-		var text strings.Builder
-		if err := writePolicy(&text, doc); err != nil {
+		text, err := doc.YAML()
+		if err != nil {
 			return err
 		}
-		return a.Print(doc, text.String())
+		if doc.Revision.Generation == 0 {
+			return a.Print(doc.Policy, text)
+		}
+		return a.Print(struct {
+			*placementv1.Policy
+			Revision string
+		}{doc.Policy, doc.Revision.String()}, text)
 	})
 }
 
@@ -217,12 +231,12 @@ code is 0 if the verb is allowed and 77 if it is denied. Superusers are not cons
 	file := c.Flags().String("file", "", "evaluate this file instead of the cluster's policy")
 	_ = c.MarkFlagFilename("file") // fails only for unknown flags
 	return a.Query(c, func(ctx context.Context, args []string) (err error) {
-		subject, verb, name := args[0], policy.ParseVerb(args[1]), args[2]
+		subject, verb, name := strings.TrimSpace(args[0]), policy.ParseVerb(strings.ToLower(args[1])), args[2]
 		if verb == 0 {
 			return cli.Usagef("mortise help policy", "the verb must be one of %s, got %q",
 				strings.Join(policy.VerbNames, ", "), args[1])
 		}
-		var doc *placementv1.Policy
+		var doc teamfile.Policy
 		if *file != "" {
 			doc, err = a.readPolicy(*file)
 		} else {
@@ -231,7 +245,7 @@ code is 0 if the verb is allowed and 77 if it is denied. Superusers are not cons
 		if err != nil {
 			return err
 		}
-		p, err := policy.Compile(doc)
+		p, err := policy.Compile(doc.Policy)
 		if err != nil {
 			return fmt.Errorf("this build cannot evaluate the cluster's policy: %w", err)
 		}

@@ -4,16 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/teamfile"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/textfile"
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 )
 
 // credentialFlags selects entries of the deny list.
@@ -34,14 +36,31 @@ func addCredentialFlags(c *cobra.Command) *credentialFlags {
 	return f
 }
 
-// entries reads the files and returns the selected entries.
-func (f *credentialFlags) entries(cmd *cobra.Command) (*placementv1.Revoked, error) {
+// entries reads the files and returns the selected entries, each once.
+func (f *credentialFlags) entries(cmd *cobra.Command) (entries []*placementv1.Setting, _ error) {
 	help := cmd.CommandPath() + " --help"
-	r := &placementv1.Revoked{Keys: f.keys, Certificates: f.sans, Tokens: f.tokens}
-	for _, hash := range slices.Concat(f.keys, f.tokens) {
-		if _, ok := policy.ParseHash(hash); !ok { // the value may be a token
-			return nil, cli.Usagef(help, `a hash must be "sha256:" and 64 lower-case hexadecimal digits`)
+	add := func(s *placementv1.Setting) {
+		same := func(e *placementv1.Setting) bool { return placement.KeyOf(e.Key) == placement.KeyOf(s.Key) }
+		if !slices.ContainsFunc(entries, same) {
+			entries = append(entries, s)
 		}
+	}
+	list := func(kind placementv1.SettingKind, name string) {
+		add(placement.Listed(placement.Key{Kind: kind, Name: name}))
+	}
+	for i, text := range slices.Concat(f.keys, f.tokens) {
+		hash, ok := policy.ParseHash(teamfile.Hash(text))
+		switch {
+		case !ok: // the value may be a token
+			return nil, cli.Usagef(help, `a hash must be "sha256:" and 64 hexadecimal digits`)
+		case i < len(f.keys):
+			list(placement.KindRevokedKey, hash.String())
+		default:
+			list(placement.KindRevokedToken, hash.String())
+		}
+	}
+	for _, san := range f.sans {
+		list(placement.KindRevokedCertificate, strings.TrimSpace(san))
 	}
 	for _, file := range f.certFiles {
 		text, err := pki.ReadFile(file)
@@ -55,35 +74,68 @@ func (f *credentialFlags) entries(cmd *cobra.Command) (*placementv1.Revoked, err
 		if err != nil {
 			return nil, &cli.Error{Kind: cli.BadConfig, Err: fmt.Errorf("%s: %w", file, err)}
 		}
-		r.Keys = append(r.Keys, policy.HashKey(chain[0]).String())
+		list(placement.KindRevokedKey, policy.HashKey(chain[0]).String())
 	}
 	for _, file := range f.tokenFiles {
-		text, err := pki.ReadFile(file)
-		if err != nil { // the argument may be a token
-			return nil, &cli.Error{Kind: cli.BadConfig,
-				Err: errors.New("--token-file must be the path of a readable file")}
+		token, err := textfile.ReadToken(file)
+		if _, ok := errors.AsType[*fs.PathError](err); ok { // the argument may be a token
+			err = errors.New("--token-file must be the path of a readable file")
 		}
-		words := strings.Fields(string(text))
-		if len(words) != 1 {
-			return nil, &cli.Error{Kind: cli.BadConfig, Err: fmt.Errorf("%s must contain only the token", file)}
+		if err != nil {
+			return nil, &cli.Error{Kind: cli.BadConfig, Err: err}
 		}
-		if strings.Count(words[0], ".") == 2 { // its holder can encode the signature differently
+		if strings.Count(token, ".") == 2 { // its holder can encode the signature differently
 			return nil, cli.Usagef(help, "%s contains a JWT; revoke its sub or jti claim with --oidc", file)
 		}
-		r.Tokens = append(r.Tokens, policy.HashToken(words[0]).String())
+		if _, isHash := policy.ParseHash(teamfile.Hash(token)); isHash {
+			return nil, cli.Usagef(help, "%s contains a hash, not a token; pass it with --token-hash", file)
+		}
+		list(placement.KindRevokedToken, policy.HashToken(token).String())
 	}
 	for _, text := range f.claims {
 		issuer, rest, _ := strings.Cut(text, ":")
 		claim, value, _ := strings.Cut(rest, "=")
-		if issuer == "" || claim == "" || value == "" {
+		c := &placementv1.ClaimMatch{
+			Issuer: strings.TrimSpace(issuer), Claim: strings.TrimSpace(claim), Value: strings.TrimSpace(value),
+		}
+		if c.Issuer == "" || c.Claim == "" || c.Value == "" {
 			return nil, cli.Usagef(help, "--oidc must be ISSUER:CLAIM=VALUE, such as corp:sub=alice, got %.80q", text)
 		}
-		r.Oidc = append(r.Oidc, &placementv1.ClaimMatch{Issuer: issuer, Claim: claim, Value: value})
+		add(placement.SettingOf(c))
 	}
-	if proto.Size(r) == 0 {
+	if entries == nil {
 		return nil, cli.Usagef(help, "%s needs a credential, such as --certificate FILE", cmd.CommandPath())
 	}
-	return r, nil
+	return entries, nil
+}
+
+// unmatched describes the revocations that no identity of a policy lists, which may be nil. They still bind superusers,
+// whom only the servers know.
+func unmatched(doc *placementv1.Policy, entries []*placementv1.Setting) (warnings []string) {
+	p, err := policy.Compile(doc)
+	if err != nil {
+		p = new(policy.Policy)
+	}
+	for _, s := range entries {
+		var id *policy.Identity
+		switch k := placement.KeyOf(s.Key); k.Kind {
+		case placement.KindRevokedToken:
+			hash, _ := policy.ParseHash(k.Name)
+			id, _ = p.ByToken(hash)
+		case placement.KindRevokedCertificate:
+			if strings.HasSuffix(k.Name, "*") {
+				continue
+			}
+			id, _ = p.ByCertificate([]string{k.Name})
+		default: // a key or a claim need not appear in the policy
+			continue
+		}
+		if id == nil {
+			warnings = append(warnings, fmt.Sprintf("the %v matches no identity; unless it is a superuser's, check "+
+				"that it is the right credential", placement.KeyOf(s.Key)))
+		}
+	}
+	return warnings
 }
 
 func newPolicyRevoke(a app) *cobra.Command {
@@ -112,10 +164,20 @@ before revoking it. You cannot revoke the credential that you are using.
 		if err != nil {
 			return err
 		}
-		return a.changePolicy(ctx, *force, func(doc *placementv1.Policy) (*placementv1.Policy, error) {
-			doc.Revoked = mergeRevoked(doc.Revoked, entries, nil)
-			return doc, nil
-		})
+		m, err := a.adminMap(ctx)
+		if err != nil {
+			return err
+		}
+		var edits []*placementv1.SettingEdit
+		for _, s := range entries {
+			edits = append(edits, &placementv1.SettingEdit{Setting: s}) // no other change makes a revocation stale
+		}
+		p, err := a.propose(m, separately(edits), policyRules)
+		if err != nil {
+			return err
+		}
+		a.warn("", unmatched(m.Settings.GetPolicy(), entries))
+		return a.changePolicy(ctx, p, *force)
 	})
 }
 
@@ -136,50 +198,28 @@ func newPolicyUnrevoke(a app) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if _, err := a.clusterPolicy(ctx); err != nil {
+		m, err := a.adminMap(ctx)
+		if err != nil {
 			return err
 		}
-		return a.changePolicy(ctx, false, func(doc *placementv1.Policy) (*placementv1.Policy, error) {
-			absent := statements(&placementv1.Policy{Revoked: mergeRevoked(entries, nil, doc.Revoked)})
-			if len(absent) > 0 {
-				return nil, cli.Errorf(cli.NotFound, "mortise policy show", "the policy has no %s", absent[0])
-			}
-			doc.Revoked = mergeRevoked(doc.Revoked, nil, entries)
-			if proto.Size(doc) == 0 {
-				return nil, cli.Failf("mortise policy apply FILE", "the policy would be empty; add an identity first")
-			}
-			return doc, nil
-		})
-	})
-}
-
-// mergeRevoked returns the entries of a and b that are not in except, each once, or nil if there are none. All
-// arguments may be nil.
-func mergeRevoked(a, b, except *placementv1.Revoked) *placementv1.Revoked {
-	same := func(s string) string { return s }
-	r := &placementv1.Revoked{
-		Keys:         merge(a.GetKeys(), b.GetKeys(), except.GetKeys(), same),
-		Certificates: merge(a.GetCertificates(), b.GetCertificates(), except.GetCertificates(), same),
-		Tokens:       merge(a.GetTokens(), b.GetTokens(), except.GetTokens(), same),
-		Oidc:         merge(a.GetOidc(), b.GetOidc(), except.GetOidc(), describeClaim),
-	}
-	if proto.Size(r) == 0 {
-		return nil
-	}
-	return r
-}
-
-func merge[T any](a, b, except []T, key func(T) string) (list []T) {
-	skip := map[string]bool{}
-	for _, entry := range except {
-		skip[key(entry)] = true
-	}
-	for _, entry := range slices.Concat(a, b) {
-		if !skip[key(entry)] {
-			skip[key(entry)], list = true, append(list, entry)
+		if m.Settings.GetPolicy() == nil {
+			return errNoPolicy()
 		}
-	}
-	return list
+		settings := placement.IndexSettings(m)
+		var edits []*placementv1.SettingEdit
+		for _, s := range entries {
+			k := placement.KeyOf(s.Key)
+			if settings[k] == nil {
+				return cli.Errorf(cli.NotFound, "mortise policy show", "the policy has no %v", k)
+			}
+			edits = append(edits, &placementv1.SettingEdit{Setting: placement.Absent(k), Seen: m.Generation})
+		}
+		p, err := a.propose(m, separately(edits), policyRules)
+		if err != nil {
+			return err
+		}
+		return a.changePolicy(ctx, p, false)
+	})
 }
 
 // checkNodeKeys fails if a running node uses one of the keys. Nodes often share a certificate, so revoking it could

@@ -3,14 +3,14 @@ package admincmd
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
-	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/teamfile"
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 )
@@ -101,10 +101,11 @@ effect within about a second. It ends no session, hold or wait.
 	duration := func(field **uint32, name, usage string) {
 		d := f.Duration(name, 0, usage)
 		cli.IfGiven(c, name, func() error {
-			if *d < 0 || *d > 0 && *d < time.Second || d.Milliseconds() > math.MaxUint32 {
-				return cli.Usagef("mortise quota set --help", "--%s must be 0, or 1s to 1000h, got %v", name, *d)
+			ms, err := teamfile.LimitMillis(*d)
+			if err != nil {
+				return cli.Usagef("mortise quota set --help", "--%s %v", name, err)
 			}
-			*field, given = new(uint32(d.Milliseconds())), append(given, name+" "+d.String())
+			*field, given = &ms, append(given, name+" "+d.String())
 			return nil
 		})
 	}
@@ -147,7 +148,7 @@ func parseScope(cmd *cobra.Command, name string, allowed ...quota.Scope) (quota.
 	var names []string
 	for _, s := range allowed {
 		names = append(names, quota.ScopeName(s))
-		if name == quota.ScopeName(s) {
+		if strings.EqualFold(strings.TrimSpace(name), quota.ScopeName(s)) {
 			return s, nil
 		}
 	}
@@ -164,32 +165,35 @@ func (a app) changeQuota(
 		return err
 	}
 	key := &placementv1.Quota{Scope: scope, Pattern: args[1]}
-	return a.changeSettings(ctx, verb+" the "+describeQuota(key), a.printQuotas,
-		func(s *placementv1.Settings) (*placementv1.Settings, error) {
-			quotas, err := editQuota(s.GetQuotas().GetQuotas(), key, limits)
-			return &placementv1.Settings{Quotas: quotas}, err
+	if scope == quota.Name && limits != nil {
+		a.warn("", teamfile.PatternWarnings(key.Pattern))
+	}
+	return a.changeSettings(ctx, verb+" the "+describeQuota(key), "mortise help quota", a.printQuotas,
+		func(m *placementv1.Map) ([]*placementv1.Setting, error) {
+			s, err := editQuota(m.Settings.GetQuotas().GetQuotas(), key, limits)
+			return []*placementv1.Setting{s}, err
 		})
 }
 
-// editQuota returns a validated copy of quotas in which the one with key's scope and pattern has the limits that are
-// set in limits, or is removed if that is nil.
-func editQuota(quotas []*placementv1.Quota, key, limits *placementv1.Quota) (*placementv1.Quotas, error) {
-	edited, next := &placementv1.Quotas{Quotas: slices.Clone(quotas)}, proto.CloneOf(key)
-	if i := slices.IndexFunc(quotas, func(q *placementv1.Quota) bool { return quota.Compare(q, key) == 0 }); i >= 0 {
-		edited.Quotas, next = slices.Delete(edited.Quotas, i, i+1), proto.CloneOf(quotas[i])
-	} else if limits == nil {
+// editQuota returns the quota with key's scope and pattern after it has got the limits that are set in limits, or its
+// removal if that is nil.
+func editQuota(quotas []*placementv1.Quota, key, limits *placementv1.Quota) (*placementv1.Setting, error) {
+	next := proto.CloneOf(key)
+	i := slices.IndexFunc(quotas, func(q *placementv1.Quota) bool { return quota.Compare(q, key) == 0 })
+	switch {
+	case limits == nil && i < 0:
 		return nil, cli.Errorf(cli.NotFound, "mortise quota ls", "no %s is set", describeQuota(key))
+	case limits == nil:
+		return placement.Absent(placement.KeyOf(placement.SettingOf(key).Key)), nil
+	case i >= 0:
+		next = proto.CloneOf(quotas[i])
 	}
-	if limits != nil {
-		proto.Merge(next, limits)
-		if next.GetRate() == 0 && limits.Burst == nil {
-			next.Burst = nil
-		}
-		edited.Quotas = append(edited.Quotas, next)
+	proto.Merge(next, limits)
+	if next.GetRate() == 0 && limits.Burst == nil {
+		next.Burst = nil
 	}
-	slices.SortFunc(edited.Quotas, quota.Compare)
-	if err := quota.Validate(edited, quota.CapacityV2); err != nil {
+	if err := teamfile.CheckQuota(next); err != nil && i < 0 {
 		return nil, cli.Usagef("mortise help quota", "%v", err)
 	}
-	return edited, nil
+	return placement.SettingOf(next), nil
 }

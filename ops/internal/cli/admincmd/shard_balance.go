@@ -33,13 +33,17 @@ func describeBalance(b *placementv1.Balance) string {
 
 // updateBalance has the user confirm the described change of the balancer's settings, applies it and prints the result.
 func (a app) updateBalance(ctx context.Context, plan string, edit func(*placementv1.Balance)) error {
-	show := func(s *placementv1.Settings) error {
-		b := placement.BalanceOf(&placementv1.Map{Settings: s})
-		return a.Print(cli.Object{"balance": b}, describeBalance(b))
+	if err := a.Confirm("this will %s", plan); err != nil {
+		return err
 	}
-	return a.changeSettings(ctx, plan, show, func(s *placementv1.Settings) (*placementv1.Settings, error) {
-		return placement.EditBalance(s, edit), nil
+	r, err := a.updateSettings(ctx, false, func(m *placementv1.Map) (*placementv1.Settings, error) {
+		return placement.EditBalance(m.Settings, edit), nil
 	})
+	if err != nil {
+		return err
+	}
+	b := placement.BalanceOf(&placementv1.Map{Settings: r.Settings})
+	return a.Print(cli.Object{"balance": b}, describeBalance(b))
 }
 
 func newBalancePause(a app) *cobra.Command {

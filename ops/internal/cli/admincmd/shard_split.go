@@ -42,7 +42,7 @@ undo a split, use 'mortise shard merge'.
 		split, show := new(placementv1.SplitShard), "mortise shard show "+args[0]
 		part := "about half of the load of shard " + args[0]
 		if *at != "" {
-			hash, err := strconv.ParseUint(strings.TrimPrefix(*at, "0x"), 16, 64)
+			hash, err := strconv.ParseUint(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(*at)), "0x"), 16, 64)
 			if err != nil {
 				return cli.Usagef(show, "--at must be a hash of up to 16 hexadecimal digits, got %q", *at)
 			}

@@ -392,7 +392,7 @@ func (a app) retry(ctx context.Context, f *devFlags, step func(context.Context) 
 func (f *devFlags) settings(current *placementv1.Settings) *placementv1.Settings {
 	sections := new(placementv1.Settings)
 	if len(f.strictOnly) > 0 {
-		patterns, _ := admincmd.AddPatterns(current.GetStrictOnly().GetPatterns(), f.strictOnly)
+		patterns := admincmd.AddPatterns(current.GetStrictOnly().GetPatterns(), f.strictOnly)
 		sections.StrictOnly = &placementv1.StrictOnly{Patterns: patterns}
 	}
 	if f.secure && current.GetPolicy() == nil {

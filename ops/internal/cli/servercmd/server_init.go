@@ -81,7 +81,7 @@ waits as with --longest-ttl.
 			return err
 		}
 		layout := "the default number of shards"
-		q.From = from.export
+		q.From = admincmd.InitialPart(from.export)
 		if *shards != 0 {
 			q.Shards, layout = shards, cli.Plural(*shards, "shard")
 		}
@@ -99,7 +99,7 @@ waits as with --longest-ttl.
 		if AlreadyInitialized(err) && from.marker != "" {
 			// The job repeats with upgrades, which must not fail because the nodes have changed or a region is down.
 			a.Logf("the cluster is initialized")
-			return nil
+			return admincmd.RestoreRest(ctx, a.App, from.export)
 		}
 		if AlreadyInitialized(err) {
 			m, err = a.checkExistingCluster(ctx, q, f.Changed("nodes"))
@@ -112,7 +112,11 @@ waits as with --longest-ttl.
 		for _, pin := range m.Pins {
 			admincmd.WarnIfUnreplicated(a.App, m, pin)
 		}
-		if err = a.waitServing(ctx, m.ClusterId); err != nil || *name == "" || m.Settings.GetDisplay() != nil {
+		err = a.waitServing(ctx, m.ClusterId)
+		if err == nil {
+			err = admincmd.RestoreRest(ctx, a.App, from.export)
+		}
+		if err != nil || *name == "" || m.Settings.GetDisplay() != nil {
 			return err
 		}
 		return admincmd.Rename(ctx, a.App, *name)

@@ -1,0 +1,330 @@
+package admincmd
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/teamfile"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/spf13/cobra"
+)
+
+func newTeam(a app) *cobra.Command {
+	c := cli.Group("team", "Apply each team's settings from a file", "admin", `
+		mortise team check teams/
+		mortise team apply teams/ --dry-run
+		mortise team apply teams/payouts.yaml --yes --reason onboarding`,
+		newTeamApply(a), newTeamCheck(a), newTeamLs(a), newTeamRm(a), newTeamShow(a))
+	c.Long += `
+A team's file has its identity, grants, quotas, pins and strict-only patterns.
+
+  team: payouts
+  certificates: ["spiffe://example.org/payouts/*"]
+  grants:
+    - {prefix: payouts/, verbs: [acquire, read]}
+  quotas:
+    - {client: payouts, rate: 5000, max_ttl: 1m}
+    - {prefix: payouts/, holds: 50000}
+  pins:
+    - {prefix: payouts/, region: eu}
+  strict_only: ["payouts/ledger/*"]
+
+See docs/operate/teams.md for all keys, and 'mortise settings' for the history.
+`
+	return c
+}
+
+var (
+	somePaths = cli.RangeArgs(1, math.MaxInt, "at least one file or directory")
+	teamRules = proposalRules{
+		invalid: cli.BadConfig, help: "mortise help team",
+		staleHint: "see 'mortise settings history', then apply the newest file with a newer revision or without one",
+	}
+)
+
+// loadTeams reads team files, and prints their warnings.
+func (a app) loadTeams(paths []string) ([]*teamfile.Team, error) {
+	teams, err := teamfile.Load(paths, a.In)
+	if err != nil {
+		return nil, &cli.Error{Kind: cli.BadConfig, Err: err, Next: teamRules.help}
+	}
+	for _, t := range teams {
+		a.warn(t.File, t.Warnings(time.Now()))
+	}
+	return teams, nil
+}
+
+func newTeamCheck(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "check PATH...",
+		Short: "Check team files without a cluster",
+		Long: cli.Example("mortise team check teams/") +
+			`Checks each file, that no two files claim the same setting or credential, and prints
+what they would set. It needs no cluster and no credential, so it cannot check regions,
+issuers or the teams whose files it is not given.
+` + cli.ExitCodes(78),
+		Args: somePaths,
+	}
+	c.RunE = func(_ *cobra.Command, args []string) error {
+		teams, err := a.loadTeams(args)
+		if err != nil {
+			return err
+		}
+		var names []string
+		var all []placement.Difference
+		for _, t := range teams {
+			names = append(names, t.Name)
+			for _, s := range t.Settings {
+				all = append(all, placement.Difference{Key: placement.KeyOf(s.Key), New: s})
+			}
+		}
+		settings := teamfile.Describe(all).Added
+		return a.Print(cli.Object{"teams": names, "settings": settings}, strings.Join(settings, "\n"),
+			"no error in "+cli.Plural(len(teams), "team file"))
+	}
+	return a.OutputFlag(c)
+}
+
+// teamChange is the result of team apply.
+type teamChange struct {
+	settingsChange
+	// Unpruned describes the teams and settings that no file names, and that stay.
+	Unpruned []string
+	// Drift is true if the cluster differed from the files.
+	Drift bool
+}
+
+func newTeamApply(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "apply PATH...",
+		Short: "Make the cluster match team files",
+		Long: cli.Example(`
+			mortise team apply teams/payouts.yaml
+			mortise team apply teams/ --all --dry-run    # exit code 3 reports drift
+			mortise team apply teams/ --all --prune --yes --reason "$COMMIT"`) +
+			`Shows how the cluster differs from the files, and applies the differences. PATH is a
+file, "-" for standard input, or a directory, which stands for the .yaml, .yml and
+.json files in it and below it. An error in any file changes nothing.
+
+A file replaces its team's identity, and sets the quotas, pins, strict-only patterns
+and issuers that it names. Those that it no longer names stay until --prune. Other
+teams are untouched, unless --prune and --all remove those without a file.
+
+Runs for different teams do not conflict. A run is rejected if a team that it would
+change has been changed since the run read the settings, or since the revision in the
+team's file or in --revision.
+
+With --dry-run, exit code 3 means that the cluster differs from the files.
+` + cli.ExitCodes(69, 77, 78),
+		Args: somePaths,
+	}
+	var o teamfile.Options
+	c.Flags().BoolVar(&o.Prune, "prune", false, "remove the teams' settings that no file names")
+	c.Flags().BoolVar(&o.All, "all", false, "the files describe all teams, so any other team is drift")
+	revision := c.Flags().String("revision", "", "fail if a team to be changed has changed since this revision")
+	flags := cli.ChangeFlags{Reason: inHistory, DryRun: "show the differences without applying them"}
+	return a.Change(c, flags, func(ctx context.Context, args []string) error {
+		teams, err := a.loadTeams(args)
+		if err != nil {
+			return err
+		}
+		m, err := a.teamsMap(ctx)
+		if err != nil {
+			return err
+		}
+		if c.Flags().Changed("revision") {
+			o.Revision, err = parseRevision(m, *revision)
+			if err != nil {
+				return err
+			}
+		}
+		return a.applyTeams(ctx, m, teams, o)
+	})
+}
+
+func (a app) applyTeams(ctx context.Context, m *placementv1.Map, teams []*teamfile.Team, o teamfile.Options) error {
+	for _, t := range teams {
+		base, err := a.baseRevision(m, t.File, t.Revision)
+		if err != nil {
+			return err
+		}
+		t.Revision = base
+	}
+	plan, err := teamfile.NewPlan(m, teams, o)
+	if err != nil {
+		return &cli.Error{Kind: cli.BadConfig, Err: err, Next: "mortise team ls"}
+	}
+	p, err := a.propose(m, plan.Groups, teamRules)
+	if err != nil {
+		return err
+	}
+	change := teamChange{Drift: len(p.differences)+len(plan.Unpruned) > 0}
+	change.settingsChange, err = a.review(ctx, p, "this will change "+describeTeams(p.differences), teamRules)
+	if err != nil {
+		return err
+	}
+	var text strings.Builder
+	if a.DryRun {
+		text.WriteString(change.describe())
+	}
+	for _, k := range plan.Unpruned {
+		change.Unpruned = append(change.Unpruned, k.String())
+		fmt.Fprintf(&text, "! %v is in no file; --prune removes it\n", k)
+	}
+	switch {
+	case !change.Drift:
+		return a.Printf(change, "the cluster matches %s at revision %s", cli.Plural(len(teams), "team file"),
+			change.Revision)
+	case len(p.differences) == 0 && !a.DryRun:
+		return a.Printf(change, "%snothing was changed", &text)
+	case !a.DryRun:
+		return a.Printf(change, "%srevision %s is in force", &text, change.Revision)
+	}
+	if err := a.Printf(change, "%sdry run at revision %s: nothing was changed", &text, change.Revision); err != nil {
+		return err
+	}
+	return &cli.Error{Kind: cli.CommandStatus, Code: int(cli.Degraded)}
+}
+
+// teamsOf returns the teams that own the differences, each once.
+func teamsOf(differences []placement.Difference) (teams []string) {
+	seen := map[string]bool{"": true}
+	for _, d := range differences {
+		if !seen[d.Team] {
+			seen[d.Team], teams = true, append(teams, d.Team)
+		}
+	}
+	return teams
+}
+
+func describeTeams(differences []placement.Difference) string {
+	teams := teamsOf(differences)
+	if len(teams) == 1 {
+		return "the team " + teams[0]
+	}
+	return cli.Plural(len(teams), "team")
+}
+
+// teamRow is a line of team ls.
+type teamRow struct {
+	Name                     string
+	Identity                 bool
+	Quotas, Pins, StrictOnly int
+}
+
+func newTeamLs(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "ls",
+		Short: "List the teams",
+		Long: cli.Example("mortise team ls") +
+			"Lists the teams whose files have been applied, and counts their settings.\n" + cli.ExitCodes(69, 77),
+	}
+	return a.Listing(c, func(ctx context.Context, _ []string) error {
+		m, err := a.teamsView(ctx)
+		if err != nil {
+			return err
+		}
+		var rows []teamRow
+		table, settings := cli.NewTable("TEAM IDENTITY QUOTAS PINS STRICT-ONLY"), placement.IndexSettings(m)
+		for _, t := range m.Teams {
+			row := teamRow{Name: t.Name}
+			for _, k := range t.Keys {
+				switch settings[placement.KeyOf(k)].GetValue().(type) {
+				case *placementv1.Setting_Identity:
+					row.Identity = true
+				case *placementv1.Setting_Quota:
+					row.Quotas++
+				case *placementv1.Setting_Pin:
+					row.Pins++
+				case *placementv1.Setting_Listed:
+					row.StrictOnly++
+				}
+			}
+			rows = append(rows, row)
+			table.Add(row.Name, row.Identity, row.Quotas, row.Pins, row.StrictOnly)
+		}
+		return a.Print(cli.Object{"teams": rows}, table)
+	})
+}
+
+func newTeamShow(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "show NAME",
+		Short: "Print a team's settings as a file",
+		Long: cli.Example("mortise team show payouts") +
+			`Prints the team's current settings as YAML, or as JSON with -o json. 'mortise team
+apply' accepts both, and uses the revision to detect later changes. Delete the
+revision from a file that you keep.
+
+For an identity of the policy that has no team yet, prints a file that adopts it.
+` + cli.ExitCodes(66, 69, 77),
+		Args: cli.ExactArgs(1, "one team"),
+	}
+	a.Complete(c, a.teamNames)
+	return a.Query(c, func(ctx context.Context, args []string) error {
+		m, err := a.teamsView(ctx)
+		if err != nil {
+			return err
+		}
+		t := teamfile.FromCluster(m, strings.TrimSpace(args[0]))
+		if t == nil {
+			return noTeam(args[0])
+		}
+		encoded, err := json.Marshal(t.Document())
+		if err != nil {
+			return err
+		}
+		text, err := t.YAML()
+		if err != nil {
+			return err
+		}
+		return a.Print(json.RawMessage(encoded), text)
+	})
+}
+
+func newTeamRm(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rm NAME",
+		Short: "Remove a team with its settings",
+		Long: cli.Example("mortise team rm payouts --dry-run") +
+			`Removes the team's identity, quotas, pins, strict-only patterns and issuers, after
+showing them. Its clients are denied, and their locks expire within one session TTL.
+` + cli.ExitCodes(66, 69, 77, 78),
+		Args: cli.ExactArgs(1, "one team"),
+	}
+	a.Complete(c, a.teamNames)
+	flags := cli.ChangeFlags{Reason: inHistory, DryRun: "show the team's settings without removing them"}
+	return a.Change(c, flags, func(ctx context.Context, args []string) error {
+		m, err := a.teamsMap(ctx)
+		if err != nil {
+			return err
+		}
+		edits := teamfile.Removal(m, strings.TrimSpace(args[0]))
+		if edits == nil {
+			return noTeam(args[0])
+		}
+		p, err := a.propose(m, [][]*placementv1.SettingEdit{edits}, teamRules)
+		if err != nil {
+			return err
+		}
+		return a.reviewAndPrint(ctx, p, "this will remove the team "+args[0], teamRules)
+	})
+}
+
+func noTeam(name string) error {
+	return cli.Errorf(cli.NotFound, "mortise team ls", "team %s not found", cli.Quote(name))
+}
+
+func (a app) teamNames(ctx context.Context, _ string) (names []string, err error) {
+	m, err := a.Map(ctx)
+	for _, t := range m.GetTeams() {
+		names = append(names, t.Name)
+	}
+	return names, err
+}
