@@ -27,7 +27,7 @@ import (
 var guides = map[string][]string{
 	"cluster": {
 		"docs/operate/deployment.md", "docs/operate/operations.md", "docs/operate/access.md",
-		"docs/operate/quotas.md", "docs/use/teams.md", "docs/use/tiers.md",
+		"docs/operate/quotas.md", "docs/use/teams.md", "docs/use/tiers.md", "docs/operate/teams.md",
 	},
 	"regions": {"docs/operate/regions.md"},
 	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two.
@@ -70,7 +70,7 @@ var guideSteps = map[string]string{
 const guideWrapper = `#!/bin/sh
 binary=%q
 [ "$1 $2" = "server run" ] && exec setpriv --pdeathsig KILL "$binary" "$@"
-"$binary" "$@" || { [ $? = 2 ] && exec "$binary" "$@" --yes; }
+"$binary" "$@" || { status=$?; [ $status = 2 ] && exec "$binary" "$@" --yes; exit $status; }
 `
 
 func TestEveryScriptIsRun(t *testing.T) {

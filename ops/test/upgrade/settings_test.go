@@ -1,0 +1,100 @@
+//go:build system
+
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/e2e"
+)
+
+// TestSettingsAcrossUpgrade changes the settings with both CLIs, beside the released build and after the finalization.
+func TestSettingsAcrossUpgrade(t *testing.T) {
+	released := binaryOf(t, releasedCommit)
+	t.Parallel()
+	c := newCluster(t, cluster.Binary)
+	c.Launch(c.addNodes(released, "eu1", "eu2", "eu3")...)
+	c.Init("--shards", "1")
+	c.WaitReady(c.Servers...)
+	run := func(cli, line, want string) string {
+		t.Helper()
+		c.cli = cli
+		out := c.admin("%s", line)
+		c.must(e2e.WantText(out, want))
+		return out
+	}
+	refused := func(cli, line, want string) {
+		t.Helper()
+		c.cli = cli
+		_, err := c.tryAdmin("%s", line)
+		c.must(e2e.WantText(fmt.Sprint(err), want))
+	}
+	file := func(name, text string) string {
+		c.must(os.WriteFile(filepath.Join(c.Dir, name), []byte(text), 0o600))
+		return filepath.Join(c.Dir, name)
+	}
+	restart := func(binary string, servers ...*cluster.Server) {
+		for _, s := range servers {
+			c.stop(s)
+			s.Binary = binary
+			c.Restart(s)
+		}
+		c.awaitHealthy()
+	}
+	applyPolicy := "policy apply --yes " + file("policy.yaml", "identities: [{name: app, certificates: [app]}]")
+	applyTeam := "team apply --yes " + file("team.yaml", "team: search\ncertificates: [search]")
+	leaked := policy.HashToken("leaked").String()
+
+	restart(cluster.Binary, c.Servers[0]) // the gateway of the commands
+	run(cluster.Binary, applyPolicy, "is in force")
+	run(cluster.Binary, "policy revoke --yes --token-hash "+leaked, "is in force")
+	run(released, "policy apply "+file("shown.yaml", run(cluster.Binary, "policy show", leaked)), "already in force")
+	for _, line := range []string{applyTeam, "settings history", "settings rollback 1"} {
+		refused(cluster.Binary, line, "mortise cluster upgrade finalize")
+	}
+	c.setQuotasAtOnce(10)
+	restart(released, c.Servers[0])
+	c.setQuotasAtOnce(20)
+	run(cluster.Binary, "strict-only add --yes a/*", "a/*")
+	run(cluster.Binary, "policy revoke --yes --san thief", "is in force")
+	c.verify()
+
+	restart(cluster.Binary, c.Servers...)
+	c.awaitOutput("cluster upgrade finalize --yes", "the cluster version is now")
+	shown := file("shown.yaml", run(cluster.Binary, "policy show", "revision: "))
+	run(cluster.Binary, applyTeam, "is in force")
+	refused(cluster.Binary, "policy apply --yes --prune "+shown, "search")
+	refused(released, applyPolicy, "search")
+	run(released, "quota set --yes client search --rate 9 --reason released", "search")
+	run(released, "policy revoke --yes --san later", "is in force")
+	history := strings.Fields(run(cluster.Binary, "settings history", "released"))
+	run(cluster.Binary, "settings rollback --yes "+history[len(history)-1], "- team search")
+	run(released, "policy show", "later")
+	c.verify()
+}
+
+// setQuotasAtOnce has ten commands of this build set different quotas to the rate.
+func (c *testCluster) setQuotasAtOnce(rate int) {
+	c.T.Helper()
+	c.cli = cluster.Binary
+	var wg sync.WaitGroup
+	for i := range 10 {
+		wg.Go(func() {
+			if _, err := c.tryAdmin("quota set --yes prefix job-%d/ --rate %d", i, rate); err != nil {
+				c.T.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	quotas := c.admin("quota ls")
+	for i := range 10 {
+		e2e.RequireMatch(c.T, quotas, fmt.Sprintf(`job-%d/ +%d `, i, rate))
+	}
+}
