@@ -147,6 +147,31 @@ func TestStaleEdits(t *testing.T) {
 	wantRejection(t, m, request(seen, Absent(Key{KindPin, "b/"})), "bob changed")
 }
 
+// A team that adopts a setting does not change its value, but the author of a removal has taken it for unowned.
+func TestRemovalOfAdoptedSetting(t *testing.T) {
+	m := testMachine(t)
+	adopted, owned := identity("a", "a/", "read"), rateQuota(quota.Client, "a", 1)
+	must(t, m, request(0, append(owning("a", owned), adopted, identity("root", "", "admin"))...))
+	seen := m.Map().Generation
+	must(t, m, request(seen, owning("a", owned, adopted)...))
+	must(t, m, request(0, owning("a", owned, adopted, rateQuota(quota.Prefix, "a/", 1))...))
+	wantRejection(t, m, request(seen, Absent(KeyOf(adopted.Key))), `ann gave the identity "a" to a team, in revision 3`)
+	must(t, m, request(seen, Absent(KeyOf(owned.Key))))
+	must(t, m, request(seen+1, Absent(KeyOf(adopted.Key))))
+}
+
+// A client reads the policy again only after a conflict.
+func TestStaleWholePolicyIsAConflict(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, identity("root", "", "admin")))
+	read := m.Map().Settings
+	must(t, m, request(0, teamSettings("a", 1)...))
+	q := &placementv1.UpdateSettingsRequest{Settings: read, ExpectedVersion: &read.Version}
+	if err := cmp.Or(CheckProposal(m.Map(), q), apply(t, m, q).Rejected); !IsConflict(err) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestRetryAfterLaterChange(t *testing.T) {
 	m := testMachine(t)
 	first := Request{ID: 5}.Entry(request(0, rateQuota(quota.Client, "a", 1)))
@@ -227,6 +252,42 @@ func TestAdminsVersion(t *testing.T) {
 	wantRejection(t, m, checkedAt(2, Absent(Key{KindIdentity, "x"})), ErrAdminsChanged.Error())
 	must(t, m, checkedAt(3, revokedToken("t")))
 	wantRejection(t, m, checkedAt(3, revokedToken("u")), ErrAdminsChanged.Error())
+}
+
+// A credential gets the first identity that it matches, so an identity without any verb can lock an admin out.
+func TestAdminsVersionCoversEarlierIdentities(t *testing.T) {
+	matching := func(name, san string, before *string) setting {
+		s := SettingOf(&placementv1.Identity{Name: name, Certificates: []string{san}})
+		s.Before = before
+		return s
+	}
+	const ofAdmin = "spiffe://example.org/x/*"
+	for name, c := range map[string]struct {
+		edit setting
+		want bool
+	}{
+		"inserted before an admin": {matching("new", ofAdmin, new("x")), true},
+		"new SAN before an admin":  {matching("first", ofAdmin, nil), true},
+		"moved before an admin":    {matching("last", ofAdmin, new("first")), true},
+		"new grant":                {identity("first", "b/", "read"), false},
+		"appended":                 {matching("new", ofAdmin, nil), false},
+		"new SAN after the admins": {matching("last", "other", nil), false},
+	} {
+		m := testMachine(t)
+		commit := func(all ...setting) {
+			q := request(0, all...)
+			q.AllowOverlap = true
+			must(t, m, q)
+		}
+		commit(identity("first", "a/", "read"), identity("x", "", "admin"), identity("y", "", "admin"),
+			matching("last", ofAdmin, nil))
+		commit(c.edit)
+		q := request(0, Absent(Key{KindIdentity, "y"}))
+		q.SettingsVersion = new(uint64(1))
+		if err := apply(t, m, q).Rejected; errors.Is(err, ErrAdminsChanged) != c.want {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
 }
 
 func TestSettingsAtVersion1(t *testing.T) {
@@ -373,6 +434,26 @@ func TestRollbackLimits(t *testing.T) {
 		if _, _, err := Rollback(m.Map(), c.revision, c.team); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+	}
+}
+
+// The deny list names an issuer, but a JWT selects its issuer by the URL.
+func TestRollbackKeepsRevokedIssuersName(t *testing.T) {
+	issuer := func(name, host string) setting {
+		return SettingOf(&placementv1.Issuer{Name: name, Url: "https://" + host, Audience: "locks"})
+	}
+	m := testMachine(t)
+	must(t, m, request(0, identity("root", "", "admin"), issuer("corp", "one"), issuer("other", "two")),
+		request(0, issuer("corp", "two"), issuer("other", "one")),
+		request(0, SettingOf(&placementv1.ClaimMatch{Issuer: "corp", Value: "eve"})),
+		request(0, issuer("corp", "mistyped")))
+	diffs, _, err := Rollback(m.Map(), 3, "")
+	if err != nil || len(diffs) != 1 {
+		t.Fatalf("restoring a URL: %v, %v", diffs, err)
+	}
+	must(t, m, restoring(m.Map(), diffs))
+	if diffs, _, err := Rollback(m.Map(), 2, ""); err == nil || !strings.Contains(err.Error(), "deny list") {
+		t.Errorf("the revoked subject would be accepted under the other name: %v, %v", diffs, err)
 	}
 }
 

@@ -46,9 +46,13 @@ func (m *mutableMap) recordChange(old *placementv1.Map, e *placementv1.Command) 
 	c := &placementv1.SettingsChange{Generation: m.Generation, UnixMs: e.UnixMs, RequestId: e.RequestId}
 	for _, d := range diffSettings(m.Map, old) {
 		c.Undo = append(c.Undo, d.after())
-		if d.Key.Kind == KindIssuer || d.Key.IsRevocation() || isAdmin(d.Old) || isAdmin(d.New) {
+		if d.Key.Kind == KindIssuer || d.Key.IsRevocation() || isAdmin(d.Old.GetIdentity()) ||
+			isAdmin(d.New.GetIdentity()) {
 			m.AdminsVersion = m.Settings.GetVersion()
 		}
+	}
+	if !slices.EqualFunc(throughLastAdmin(old), throughLastAdmin(m.Map), samePatterns) {
+		m.AdminsVersion = m.Settings.GetVersion()
 	}
 	request := commandOf(e)
 	if promotion := e.GetPromotePin(); promotion != nil {
@@ -80,11 +84,26 @@ func (m *mutableMap) recordChange(old *placementv1.Map, e *placementv1.Command) 
 	m.Changes = append(slices.Clone(m.Changes[first:]), c)
 }
 
-// isAdmin reports whether s is an identity that administers the cluster.
-func isAdmin(s *placementv1.Setting) bool {
-	return slices.ContainsFunc(s.GetIdentity().GetGrants(), func(g *placementv1.Grant) bool {
+// isAdmin reports whether an identity, which may be nil, administers the cluster.
+func isAdmin(id *placementv1.Identity) bool {
+	return slices.ContainsFunc(id.GetGrants(), func(g *placementv1.Grant) bool {
 		return g.GetPrefix() == "" && slices.Contains(g.GetVerbs(), policy.Admin.String())
 	})
+}
+
+// throughLastAdmin returns the identities that can take an admin's credential, because the first match wins.
+func throughLastAdmin(m *placementv1.Map) []*placementv1.Identity {
+	list := m.Settings.GetPolicy().GetIdentities()
+	for len(list) > 0 && !isAdmin(list[len(list)-1]) {
+		list = list[:len(list)-1]
+	}
+	return list
+}
+
+// samePatterns reports whether two identities have the same name, SANs and claims.
+func samePatterns(a, b *placementv1.Identity) bool {
+	return a == b || a.GetName() == b.GetName() && slices.Equal(a.GetCertificates(), b.GetCertificates()) &&
+		slices.EqualFunc(a.GetOidc(), b.GetOidc(), func(a, b *placementv1.ClaimMatch) bool { return proto.Equal(a, b) })
 }
 
 // changesAfter returns the recorded changes with a higher generation, oldest first.
@@ -108,38 +127,61 @@ func lastChangeOf(m *placementv1.Map, k Key, after uint64) (*placementv1.Setting
 }
 
 // checkSeen returns an error that wraps ErrStale unless the history shows that the setting of each conditional edit is
-// as its author has seen it.
+// as its author has seen it, and that no team has since adopted a setting that an edit removes.
 func checkSeen(m *placementv1.Map, edits []*placementv1.SettingEdit) error {
 	oldest := m.Generation
 	for _, e := range edits {
 		oldest = min(oldest, cmp.Or(e.Seen, oldest))
 	}
-	last := make(map[Key]*placementv1.SettingsChange)
+	last, adopted := make(map[Key]*placementv1.SettingsChange), make(map[Key]*placementv1.SettingsChange)
 	for _, c := range changesAfter(m, oldest) {
 		for _, s := range c.Undo {
 			last[KeyOf(s.Key)] = c
+			for _, k := range keysGainedSince(m, s) {
+				adopted[k] = c
+			}
 		}
 	}
 	for _, e := range edits {
 		k := KeyOf(e.Setting.Key)
-		switch c := last[k]; {
+		removes := e.Setting.Value == nil && !e.CheckOnly
+		switch {
 		case e.Seen == 0:
 		case e.Seen > m.Generation:
 			return fmt.Errorf("%w: the %v was read at revision %d, which this cluster has not reached", ErrStale, k,
 				e.Seen)
-		case c.GetGeneration() > e.Seen:
-			when := ""
-			if c.UnixMs != 0 {
-				when = " at " + time.UnixMilli(c.UnixMs).UTC().Format(time.RFC3339)
-			}
-			return fmt.Errorf("%w: %s changed the %v%s, in revision %d", ErrStale, cmp.Or(c.Actor, "the balancer"), k,
-				when, c.Generation)
+		case last[k].GetGeneration() > e.Seen:
+			return staleError(last[k], fmt.Sprintf("changed the %v", k))
+		case removes && adopted[k].GetGeneration() > e.Seen:
+			return staleError(adopted[k], fmt.Sprintf("gave the %v to a team", k))
 		case e.Seen < m.ChangesSince:
 			return fmt.Errorf("%w: the %v was read at revision %d, but the history begins at revision %d", ErrStale, k,
 				e.Seen, m.ChangesSince)
 		}
 	}
 	return nil
+}
+
+// keysGainedSince returns the keys that a team owns in m but not in an earlier state. It returns nil if that state is
+// of another kind of setting.
+func keysGainedSince(m *placementv1.Map, earlier *placementv1.Setting) []Key {
+	if earlier.Key.Kind != KindTeam {
+		return nil
+	}
+	i, found := slices.BinarySearchFunc(m.Teams, earlier.Key.Name, func(t *placementv1.Team, name string) int {
+		return cmp.Compare(t.Name, name)
+	})
+	if !found {
+		return nil
+	}
+	return unshared(keysOf(m.Teams[i]), keysOf(earlier.GetTeam()))
+}
+
+func staleError(c *placementv1.SettingsChange, action string) error {
+	if c.UnixMs != 0 {
+		action += " at " + time.UnixMilli(c.UnixMs).UTC().Format(time.RFC3339)
+	}
+	return fmt.Errorf("%w: %s %s, in revision %d", ErrStale, cmp.Or(c.Actor, "the balancer"), action, c.Generation)
 }
 
 // History returns the recorded changes with their differences, newest first. m must have its policy.

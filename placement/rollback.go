@@ -36,6 +36,9 @@ func Rollback(m *placementv1.Map, revision uint64, team string) (_ []Difference,
 		return nil, nil, ruleErrorf("revision", "must not precede the first identity: a rollback does not turn "+
 			"access control off")
 	}
+	if err := checkRevokedIssuers(m.Settings.GetPolicy(), d.issuers); err != nil {
+		return nil, nil, err
+	}
 	diffs := slices.DeleteFunc(Diff(m, d.view()), func(diff Difference) bool {
 		if isPromoted[diff.Key] {
 			promoted = append(promoted, diff.Key)
@@ -45,6 +48,20 @@ func Rollback(m *placementv1.Map, revision uint64, team string) (_ []Difference,
 			slices.ContainsFunc(d.claims, func(c *placementv1.ClaimMatch) bool { return c.Issuer == diff.Key.Name })
 	})
 	return diffs, promoted, nil
+}
+
+// checkRevokedIssuers rejects restored issuers that give another name to the URL of an issuer in the deny list. A
+// revoked claim applies by the issuer's name, so the revoked JWTs would be accepted again.
+func checkRevokedIssuers(current *placementv1.Policy, restored []*placementv1.Issuer) error {
+	for _, c := range current.GetRevoked().GetOidc() {
+		url := find(current.Issuers, func(i *placementv1.Issuer) bool { return i.Name == c.Issuer }).GetUrl()
+		i := find(restored, func(i *placementv1.Issuer) bool { return i.Url == url })
+		if i != nil && i.Name != c.Issuer {
+			return ruleErrorf("revision", "must not rename the issuer %s to %s, because the deny list revokes JWTs "+
+				"by that name: choose a later revision, or roll back single teams", c.Issuer, i.Name)
+		}
+	}
+	return nil
 }
 
 // restoreTeam returns the settings of m, except that everything the team owns in m or in old is as in old.

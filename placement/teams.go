@@ -64,9 +64,11 @@ func validateTeams(m *placementv1.Map) error {
 }
 
 // checkTeamIdentities rejects a whole policy that lacks an identity of a team. The author of that policy has probably
-// read the policy before the team was added. doc is nil if the policy does not change.
-func checkTeamIdentities(m *placementv1.Map, doc *placementv1.Policy) error {
-	if doc == nil {
+// read the policy before the team was added. q may be nil.
+func checkTeamIdentities(m *placementv1.Map, q *placementv1.UpdateSettingsRequest) error {
+	doc := q.GetSettings().GetPolicy()
+	// The state machine rejects an outdated version as a conflict, after which a client reads the policy again.
+	if doc == nil || q.ExpectedVersion != nil && *q.ExpectedVersion < m.GetSettings().GetVersion() {
 		return nil
 	}
 	owners := Owners(m)

@@ -60,7 +60,7 @@ func CheckProposal(m *placementv1.Map, c Command) error {
 	if needed > VersionOf(m) {
 		return versionError(m, needed)
 	}
-	return checkTeamIdentities(m, entryOf(c).GetUpdateSettings().GetSettings().GetPolicy())
+	return checkTeamIdentities(m, entryOf(c).GetUpdateSettings())
 }
 
 func versionError(m *placementv1.Map, needed uint32) error {

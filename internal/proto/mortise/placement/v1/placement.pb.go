@@ -501,7 +501,8 @@ type Map struct {
 	// always the newest change.
 	Changes      []*SettingsChange `protobuf:"bytes,141,rep,name=changes,proto3" json:"changes,omitempty"`
 	ChangesSince uint64            `protobuf:"varint,142,opt,name=changes_since,json=changesSince,proto3" json:"changes_since,omitempty"`
-	// Settings.version after the last change of an issuer, the deny list, or an identity that administers the cluster.
+	// Settings.version after the last change of an issuer, the deny list, an identity that administers the cluster,
+	// or the SANs, claims or order of the identities that precede an admin.
 	AdminsVersion uint64 `protobuf:"varint,143,opt,name=admins_version,json=adminsVersion,proto3" json:"admins_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
