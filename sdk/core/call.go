@@ -133,7 +133,7 @@ func (t *callTable) drain() {
 }
 
 func (t *callTable) drainWindow(w *window) {
-	for w.queued() > 0 && w.inUse < t.slots(w) || w.started.Len() > 0 && w.shard == 0 && w.inUse < startedSlots {
+	for w.queued() > 0 && w.inUse < max(t.slots(w), w.backlogSlots()) {
 		c := w.next(t.s.now)
 		c.dequeue()
 		c.attempt(w)

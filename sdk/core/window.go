@@ -9,9 +9,8 @@ import (
 const (
 	// defaultWindow applies until a gateway has set a window.
 	defaultWindow = 4
-	// startedSlots is the least number of slots that started work may use. A window can shrink to 1 while dozens of
-	// acquires are in flight, and their releases would outlast their leases in a single slot (TestOverload).
-	startedSlots = 8
+	// maxBacklogSlots bounds window.backlogSlots.
+	maxBacklogSlots = 8
 	slotTime      = 2 * time.Second
 )
 
@@ -32,6 +31,17 @@ type window struct {
 func (w *window) queued() int { return w.started.Len() + w.fresh.Len() + w.lost.Len() }
 
 func (w *window) idle() bool { return w.inUse+w.queued() == 0 }
+
+// backlogSlots returns the slots that queued started work may use however small the gateway's window is. That window
+// can shrink to 1 while dozens of acquires are in flight, and their releases would outlast their leases in a single
+// slot (TestOverload). A single release gets no extra slot, or each client of an overloaded fleet would have two calls
+// in the gateway's queue (TestScaleModestAmongManyAccounts).
+func (w *window) backlogSlots() int {
+	if w.shard != 0 {
+		return 0
+	}
+	return min(w.started.Len(), maxBacklogSlots)
+}
 
 // next returns the queued call that gets the next slot. Started work goes first, and the two other queues take turns.
 //

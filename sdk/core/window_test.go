@@ -262,8 +262,7 @@ func TestLateOverloadOfAQueuedCallLeaksNoSlot(t *testing.T) {
 	late := w.acquire(Request{Name: "late", Wait: true})
 	w.run(hedgeDelay - time.Second)
 	w.s.failover.prefer(w.s.failover.ring[1])
-	locks := append(w.acquireMany("", startedSlots, true), late)
-	w.s.failover.ring[1].stream.window = startedSlots
+	locks := append(w.acquireMany("", defaultWindow, true), late)
 	w.await("the late call to queue", ttl, func() bool { return late.call.state == callQueued })
 	w.fail(w.sent(isAcquire)[0], rejection(codes.ResourceExhausted, reason.Overloaded, 8*time.Second))
 	w.run(tickInterval)

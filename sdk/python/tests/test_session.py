@@ -14,7 +14,7 @@ from mortise import LostError, _options
 from mortise._core.engine import Engine, Operation, hand_over
 from mortise._core.scheduler import Callback, Log
 from mortise._core.transport import Attempt, Lookup, Response
-from mortise._core.window import STARTED_SLOTS
+from mortise._core.window import MAX_BACKLOG_SLOTS
 
 TTL = 9  # a round starts every 3 s, and a step lasts 1 s
 MAX_REQUEST_BYTES = 1 << 20
@@ -329,7 +329,7 @@ def test_unknown_orphans_are_cancelled_within_the_window(w):
     w.ignores = lambda attempt: attempt.method == "Cancel"
     w.orphans = [{"name": "a", "seq": seq} for seq in range(101, 0, -1)]
     w.run_until(3)
-    assert len(w.sent("Cancel")) == STARTED_SLOTS
+    assert len(w.sent("Cancel")) == MAX_BACKLOG_SLOTS
     w.ignores = lambda _: False
     for attempt in w.sent("Cancel"):
         w.answer(attempt)

@@ -10,6 +10,10 @@ export class List<T> {
   private head?: Node<T>;
   private tail?: Node<T>;
 
+  get size(): number {
+    return this.nodes.size;
+  }
+
   get first(): T | undefined {
     return this.head?.value;
   }

@@ -6,8 +6,8 @@ import { List } from "./list.js";
 
 /** Applies until a gateway has set a window. */
 export const defaultWindow = 4;
-/** The least number of slots for started work. A backlog of releases would outlast its leases in a window of 1. */
-const startedSlots = 8;
+/** Bounds the slots of a backlog of started work, whose releases would outlast their leases in a window of 1. */
+const maxBacklogSlots = 8;
 /** The time after which an attempt without a reply gives up its slot. */
 export const slotTime = 2000;
 
@@ -101,7 +101,7 @@ export class Windows {
 
   private slots(window: Window): number {
     if (window !== this.main) return 1;
-    return Math.max(this.gateways.window, window.queue.started.first ? startedSlots : 1);
+    return Math.max(this.gateways.window, Math.min(window.queue.started.size, maxBacklogSlots));
   }
 
   private fill(window: Window, now: number): void {

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from .failover import Failover
 from .scheduler import Flag, Scheduler, Task
-from .window import STARTED_SLOTS, Waiter, Window, Work
+from .window import MAX_BACKLOG_SLOTS, Waiter, Window, Work
 
 
 class ScheduledWindow(Window):
@@ -46,7 +46,7 @@ class Windows:
 
     def __init__(self, scheduler: Scheduler, failover: Failover) -> None:
         def size() -> int:
-            return max(failover.window, STARTED_SLOTS) if self.ordinary.queues[Work.STARTED] else failover.window
+            return max(failover.window, min(len(self.ordinary.queues[Work.STARTED]), MAX_BACKLOG_SLOTS))
 
         self.ordinary: ScheduledWindow = ScheduledWindow(scheduler, size, failover.window_changed)
         self._stalled: dict[int, ScheduledWindow] = {}

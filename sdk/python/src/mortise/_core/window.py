@@ -7,8 +7,8 @@ from enum import Enum, auto
 from typing import Protocol
 
 SLOT_TIME = 2
-# The least number of slots for started work. A backlog of releases would outlast its leases in a window of 1.
-STARTED_SLOTS = 8
+# Bounds the slots of a backlog of started work, whose releases would outlast their leases in a window of 1.
+MAX_BACKLOG_SLOTS = 8
 
 
 class Work(Enum):

@@ -11,8 +11,8 @@ import java.util.Map;
 final class FlowControl {
     /** Applies until a gateway has set a window on its connection. */
     static final long DEFAULT_WINDOW = 4;
-    /** The least number of slots for started work. A backlog of releases would outlast its leases in a window of 1. */
-    private static final long STARTED_SLOTS = 8;
+    /** Bounds the slots of a backlog of started work, whose releases would outlast their leases in a window of 1. */
+    private static final long MAX_BACKLOG_SLOTS = 8;
     /** The time after which a slot ends without a reply. */
     static final long SLOT_TIME = 2 * Loop.SECOND;
 
@@ -45,7 +45,7 @@ final class FlowControl {
     }
 
     private long ordinarySlots() {
-        return ordinary.hasStartedWork() ? Math.max(slots(), STARTED_SLOTS) : slots();
+        return Math.max(slots(), Math.min(ordinary.backlog(), MAX_BACKLOG_SLOTS));
     }
 
     boolean overloaded() {

@@ -53,8 +53,8 @@ final class Window {
         return (oldestWillGiveUp ? newWork.pollLastEntry() : newWork.pollFirstEntry()).getValue().call;
     }
 
-    boolean hasStartedWork() {
-        return !startedWork.isEmpty();
+    int backlog() {
+        return startedWork.size();
     }
 
     boolean hasNewWork() {

@@ -426,7 +426,7 @@ class CoreTest extends CoreHarness {
         List<Long> unknown = LongStream.range(100, 120).boxed().toList();
         var orphans = Stream.concat(Stream.of(1L, 2L, 3L), unknown.stream()).map(s -> Map.of("name", "x", "seq", s));
         respond(keepAlive, 200, Json.encode(Map.of("orphans", orphans.toList())));
-        assertEquals(8, count("Cancel"), "started work has eight slots");
+        assertEquals(8, count("Cancel"), "a backlog has eight slots");
         List<Object> cancelled = new ArrayList<>();
         while (count("Cancel") > 0) {
             Send cancel = take("Cancel");
