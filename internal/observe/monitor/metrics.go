@@ -123,12 +123,23 @@ func (v teamMetrics) add(s quota.Subject) *team {
 	return t
 }
 
+// remove deletes each series by its labels. DeletePartialMatch would scan the series of all teams, while the caller
+// holds up a worker.
 func (v teamMetrics) remove(s quota.Subject) {
-	for _, vec := range []*prometheus.MetricVec{
-		v.acquires.MetricVec, v.rejections.MetricVec, v.losses.MetricVec, v.holds.MetricVec, v.waiters.MetricVec,
-		v.waitSeconds.MetricVec,
-	} {
-		vec.DeletePartialMatch(prometheus.Labels{"scope": quota.ScopeName(s.Scope), "subject": s.Name})
+	scope := quota.ScopeName(s.Scope)
+	v.holds.DeleteLabelValues(scope, s.Name)
+	v.waiters.DeleteLabelValues(scope, s.Name)
+	v.waitSeconds.DeleteLabelValues(scope, s.Name)
+	for _, tier := range tiers {
+		for _, result := range results {
+			v.acquires.DeleteLabelValues(scope, s.Name, tier, result)
+		}
+	}
+	for _, cause := range causes {
+		v.rejections.DeleteLabelValues(scope, s.Name, cause)
+	}
+	for _, loss := range lossReasons {
+		v.losses.DeleteLabelValues(scope, s.Name, loss)
 	}
 }
 

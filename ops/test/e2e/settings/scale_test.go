@@ -91,7 +91,7 @@ func Test1500Teams(t *testing.T) {
 	c.run(t, "policy apply"+slow+c.Write(t, "shown.yaml", c.stdout(t, "policy show")), 0, "already in force")
 	export, policy := filepath.Join(t.TempDir(), "cluster.json"), c.stdout(t, "policy show -o json")
 	c.run(t, "cluster export "+export, 0, "an access policy")
-	c.run(t, "settings rollback --yes"+slow+small, 0, "is in force")
+	c.run(t, "settings rollback --yes --request-timeout 20s "+small, 0, "is in force") // removals must not stall a node
 	c.run(t, "team show "+teamName(149), 0, "")
 	c.run(t, "team show "+teamName(150), 66, "not found")
 	c.Kill(c.Servers...)
