@@ -105,6 +105,7 @@ func TestPolicyWarnings(t *testing.T) {
 	now := time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC)
 	for fields, want := range map[string]string{
 		"tokens: [{hash: '" + hash + "', expires: 2030-01-31}]":      "expired",
+		"certificates: [“api”]":                                      "not ASCII",
 		"certificates: [Api.Example.org]":                            "upper-case",
 		"certificates: ['spiffe://example.org/a/']":                  "matches only itself",
 		"anonymous: yes, grants: [{prefix: 'a/*/b', verbs: [read]}]": "not a pattern",

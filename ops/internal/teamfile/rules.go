@@ -6,6 +6,7 @@ import (
 	"math"
 	"strings"
 	"time"
+	"unicode"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
@@ -15,12 +16,18 @@ import (
 
 // The checks in this file apply to new rules. The state machine accepts more, because stored rules keep their meaning.
 
+// isPasted reports whether r is a character that word processors and chat programs add to a text.
+func isPasted(r rune) bool { return strings.ContainsRune("“”„‘’\u200b\u2060\ufeff", r) }
+
 func checkText(text string) error {
 	if shard.ValidateName(text) != nil {
 		return fmt.Errorf("must be 1 to %d bytes of UTF-8 without control characters", shard.MaxName)
 	}
 	if text != strings.TrimSpace(text) {
 		return fmt.Errorf("%q starts or ends with a space, and names are compared exactly; remove the space", text)
+	}
+	if text != strings.TrimFunc(text, isPasted) {
+		return fmt.Errorf("%+q starts or ends with a curly quote or an invisible character; remove it", text)
 	}
 	return nil
 }
@@ -162,6 +169,9 @@ func identityWarnings(id *placementv1.Identity, now time.Time) (warnings []strin
 	for _, san := range id.Certificates {
 		if !strings.ContainsAny(san, ":@") && san != strings.ToLower(san) {
 			add("the certificate name %q has upper-case letters, and matches only that spelling", san)
+		}
+		if strings.ContainsFunc(san, func(r rune) bool { return r > unicode.MaxASCII }) {
+			add("the certificate name %+q is not ASCII, so no certificate can have it", san)
 		}
 		if strings.HasSuffix(san, "/") {
 			add("the certificate name %q matches only itself; %q matches the URIs below it", san, san+"*")

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -69,12 +70,24 @@ func parseDocument(text []byte) (root *yaml.Node, _ error) {
 	}
 }
 
+var syntaxCauses = []struct {
+	pattern *regexp.Regexp
+	text    string
+}{
+	{regexp.MustCompile("(?m)^```"), "is a Markdown fence; remove it"},
+	{regexp.MustCompile(`(?m)^<{7} `), "starts a merge conflict; resolve it"},
+	{regexp.MustCompile(`\x{a0}`), "has a no-break space; replace it with a space"},
+	{regexp.MustCompile(`(?m)^ *\t`), "has a tab; indent with spaces, not tabs"},
+}
+
 // explainSyntax adds the usual causes to the parser's errors.
 func explainSyntax(err error, text []byte) error {
-	switch message := err.Error(); {
-	case bytes.Contains(text, []byte("\n\t")):
-		return fmt.Errorf("%w; indent with spaces, not tabs", err)
-	case strings.Contains(message, "unknown anchor"), strings.Contains(message, "alphabetic or numeric character"):
+	for _, cause := range syntaxCauses {
+		if at := cause.pattern.FindIndex(text); at != nil {
+			return fmt.Errorf("%w; line %d %s", err, 1+bytes.Count(text[:at[0]], []byte("\n")), cause.text)
+		}
+	}
+	if strings.Contains(err.Error(), "unknown anchor") || strings.Contains(err.Error(), "alphabetic or numeric") {
 		return fmt.Errorf("%w; put a value that starts with * in quotes", err)
 	}
 	return err
