@@ -83,7 +83,7 @@ the user name that the command has stated.
 func (a app) printHistory(m *placementv1.Map, only teamfile.Revision, team string, limit int) error {
 	var changes []recordedChange
 	table := cli.NewTable("REVISION TIME ACTOR CHANGED REASON")
-	oldest := teamfile.NewRevision(m.ClusterId, m.ChangesSince)
+	oldest := teamfile.NewRevision(m.ClusterId, max(1, m.ChangesSince))
 	footer := fmt.Sprintf("the oldest revision for a rollback is %v", oldest)
 	for c, differences := range placement.History(m) {
 		differences = slices.DeleteFunc(differences,

@@ -82,9 +82,13 @@ func tokenOf(team string) string { return "mortise_token_of_" + team }
 // writeTeam stores the file of a team that has each kind of credential and quota, and returns its path.
 func writeTeam(t *testing.T, dir, team string, rate int, more ...string) string {
 	t.Helper()
+	var tokens strings.Builder // so many that 1,500 teams exceed a gateway's largest request
+	for _, suffix := range []string{"", "-2", "-3", "-4", "-5"} {
+		fmt.Fprintf(&tokens, "{hash: %q}, ", policy.HashToken(tokenOf(team)+suffix))
+	}
 	return write(t, dir, team+".yaml", fmt.Sprintf(`team: %[1]s
 certificates: [%[1]s, "spiffe://example.org/teams/%[1]s/*"]
-tokens: [{hash: "%[2]v"}]
+tokens: [%[2]s]
 oidc: [{issuer: corp, value: "system:serviceaccount:%[1]s:*"}]
 grants:
   - {prefix: %[1]s/, verbs: [acquire, read, force]}
@@ -95,5 +99,5 @@ quotas:
   - {name: "%[1]s/*", rate: 1000000}
 strict_only: ["%[1]s/ledger/*", "%[1]s/accounts/*/balance"]
 %[4]s
-`, team, policy.HashToken(tokenOf(team)), rate, strings.Join(more, "\n")))
+`, team, tokens.String(), rate, strings.Join(more, "\n")))
 }
