@@ -22,7 +22,9 @@ import (
 const (
 	maxFiles      = 20_000
 	maxTotalBytes = 32 << 20
-	maxErrors     = 20
+	// maxTotalValues is like maxValues. It allows for 8,192 teams of the usual size.
+	maxTotalValues = 500_000
+	maxErrors      = 20
 )
 
 // Load reads team files, and checks that they agree with each other. A path is a file, a directory, or "-" for stdin.
@@ -34,7 +36,7 @@ func Load(paths []string, stdin io.Reader) ([]*Team, error) {
 	}
 	var teams []*Team
 	var errs []error
-	var textBytes, settingsBytes int
+	var textBytes, settingsBytes, values int
 	for _, file := range files {
 		if len(errs) == maxErrors {
 			errs = append(errs, errors.New("the remaining files were not checked"))
@@ -49,7 +51,10 @@ func Load(paths []string, stdin io.Reader) ([]*Team, error) {
 			errs = append(errs, err)
 			continue
 		}
-		teams, textBytes = append(teams, t), textBytes+len(text)
+		teams, textBytes, values = append(teams, t), textBytes+len(text), values+countValues(text)
+		if values > maxTotalValues {
+			return nil, fmt.Errorf("the team files must have at most %d values in total", maxTotalValues)
+		}
 		for _, s := range t.Settings {
 			settingsBytes += proto.Size(s)
 		}

@@ -150,4 +150,9 @@ func TestLoad(t *testing.T) {
 		_, err := Load([]string{dir}, nil)
 		wantError(t, text, err, want)
 	}
+	for _, name := range []string{"c", "d"} {
+		write(name+".yml", "team: "+name+" #"+strings.Repeat(",", 300_000))
+	}
+	_, err = Load([]string{dir}, nil)
+	wantError(t, dir, err, "values in total")
 }

@@ -40,16 +40,20 @@ func inFile(file string, err error) error {
 	return fmt.Errorf("%s: %w", file, err)
 }
 
+// countValues estimates the values of a text without parsing it, from the indicators that introduce them.
+func countValues(text []byte) (values int) {
+	for _, indicator := range []string{",", ":", "[", "?", "- ", "-\t", "-\n", "-\r"} {
+		values += bytes.Count(text, []byte(indicator))
+	}
+	return values
+}
+
 // parseDocument returns the only YAML document of a text that is not empty.
 func parseDocument(text []byte) (root *yaml.Node, _ error) {
 	if err := textfile.Check(text); err != nil {
 		return nil, err
 	}
-	values := 0
-	for _, indicator := range []string{",", ":", "[", "?", "- ", "-\t", "-\n", "-\r"} {
-		values += bytes.Count(text, []byte(indicator))
-	}
-	if values > maxValues {
+	if values := countValues(text); values > maxValues {
 		return nil, fmt.Errorf("the file must have at most %d values, got about %d", maxValues, values)
 	}
 	for d := yaml.NewDecoder(bytes.NewReader(text)); ; {
