@@ -1,7 +1,7 @@
 // Package console is the gateway's web console. docs/operate/console.md describes it for users.
 //
-// The server renders each page with html/template. htmx fetches the same URL again every few seconds and replaces the
-// elements that have the attribute hx-swap-oob, so a page has one handler and one template. static/console.js draws the
+// The server renders each page with html/template. htmx fetches the same URL again every few seconds and morphs the
+// elements that have the attribute hx-swap-oob, so a page has one handler and one template. static/charts.js draws the
 // charts from data attributes of those elements.
 //
 // The files in static/third_party are unmodified copies from the npm packages htmx.org and uplot.
@@ -19,4 +19,5 @@
 //	U6  All URLs of the console are relative, so a proxy can serve the console under any path without a setting.
 //	U7  Every page takes the cluster's health from one ClusterStatus call, by the same rules. Data that is missing is
 //	    shown as unknown, never as empty or zero.
+//	U8  Nothing that the viewer does stops the refreshes of a visible page. A page whose data is old says so.
 package console

@@ -50,7 +50,7 @@ func (h *history) Lost() (holds uint64) {
 	return holds
 }
 
-// chartData is the input of static/console.js.
+// chartData is the input of static/charts.js.
 type chartData struct {
 	// Series has one value per point for each key. Times are in Unix seconds, and latencies in milliseconds.
 	// A value is nil if it is unknown.

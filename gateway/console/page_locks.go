@@ -153,7 +153,7 @@ func (v *visit) confirmRelease() { v.renderRelease(v.releaseForm(), http.StatusO
 
 func (v *visit) renderRelease(d releaseData, code int) {
 	d.result = v.describe(d.Name)
-	v.render(page{Template: "release", Section: "locks", Title: "Force release", Static: true, Status: code, Data: d})
+	v.render(page{Template: "release", Section: "locks", Title: "Force release", Status: code, Data: d})
 }
 
 func (v *visit) release() {

@@ -91,7 +91,7 @@ func (v *visit) authenticate() bool {
 	case codes.Unauthenticated:
 		v.redirect(link("sign-in", "next", self(v.r.URL)))
 	default:
-		v.render(page{Template: "error", Title: "Unavailable", Data: v.explain(err), Static: true,
+		v.render(page{Template: "error", Title: "Unavailable", Data: v.explain(err),
 			Status: http.StatusServiceUnavailable})
 	}
 	return false

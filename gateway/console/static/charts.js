@@ -158,6 +158,6 @@
   }
 
   update();
-  source.addEventListener("htmx:oobAfterSwap", update);
+  document.addEventListener("htmx:after:swap", update);
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", update);
 })();
