@@ -63,7 +63,8 @@ generate: $(BIN)/.tools $(BIN)/.buf ## Regenerate the code that comes from .prot
 tools: system-tools lint-tools ## Install the pinned tools into the checkout and, as root, the missing Debian packages
 
 clean: ## Remove build outputs, cached tools and the results of tests
-	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist ops/site/node_modules ops/site/.build
+	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist ops/site/node_modules ops/site/.build \
+	  ops/test/browser/issuer/node_modules
 
 ##@ Test (see CONTRIBUTING.md)
 .PHONY: test lint lint-files check qualify search test-suite test-system sim
@@ -171,7 +172,8 @@ linters: lint-deps $(BIN)/.lint $(BIN)/.pmd $(BIN)/.shellcheck-$(SHELLCHECK) sdk
 
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
 
-system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet $(BIN)/.stores $(BIN)/.stores-pip $(BIN)/.mysql sdk-tools
+system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet $(BIN)/.stores $(BIN)/.stores-pip $(BIN)/.mysql sdk-tools \
+  $(BIN)/.issuer
 
 site-tools: site-deps $(BIN)/.npm $(BIN)/.site-pip ops/site/node_modules/.package-lock.json
 
@@ -191,6 +193,10 @@ $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 $(BIN)/.npm: sdk/typescript/package-lock.json
 	@mkdir -p $(BIN)
 	if command -v npm >/dev/null; then cd sdk/typescript && npm ci --prefer-offline --no-audit --no-fund --ignore-scripts && touch $@; fi
+
+$(BIN)/.issuer: ops/test/browser/issuer/package-lock.json
+	@mkdir -p $(BIN)
+	if command -v npm >/dev/null; then cd $(<D) && npm ci --prefer-offline --no-audit --no-fund --ignore-scripts && touch $@; fi
 
 $(BIN)/.pip: sdk/python/requirements-dev.txt
 	@mkdir -p $(BIN)

@@ -71,6 +71,8 @@ all)
 	need prometheus prometheus # for the dashboard and the alerts
 	need promtool prometheus
 	need "${CHROMIUM:-chromium}" chromium # for the web console
+	need pk12util libnss3-tools           # for its sign-in with a client certificate
+	need openssl openssl                  # for the same
 	need spin spin                        # for the protocol model
 	need nginx nginx                      # for docs/operate/proxies.md
 	need haproxy haproxy

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"html"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -94,14 +93,27 @@ func lock(t *testing.T, c *mortise.Client, name string) *mortise.Grant {
 	return g
 }
 
+// applyPolicy applies accessPolicy, followed by more YAML.
+func (f *fixture) applyPolicy(t *testing.T, more string) {
+	t.Helper()
+	file := filepath.Join(f.cluster.Dir, "policy.yaml")
+	text := fmt.Sprintf(accessPolicy,
+		policy.HashToken(adminToken), policy.HashToken(readerToken), policy.HashToken(tenantToken))
+	check(t, os.WriteFile(file, []byte(text+strings.TrimPrefix(more, "\n")), 0o600))
+	f.cli(t, "policy", "apply", "--yes", file)
+}
+
 func start(t *testing.T) *fixture {
-	chromium := findChromium(t)
+	chromium, f := findChromium(t), startCluster(t)
+	f.tab = openTab(t, chromium, f.cluster.URL(f.cluster.HTTP, console.Prefix))
+	return f
+}
+
+// startCluster returns a fixture without a browser.
+func startCluster(t *testing.T) *fixture {
 	c := cluster.StartSecure(t, cluster.NodeSpecs(3)...)
 	f := &fixture{cluster: c}
-	file := filepath.Join(c.Dir, "policy.yaml")
-	check(t, os.WriteFile(file, fmt.Appendf(nil, accessPolicy,
-		policy.HashToken(adminToken), policy.HashToken(readerToken), policy.HashToken(tenantToken)), 0o600))
-	f.cli(t, "policy", "apply", "--yes", file)
+	f.applyPolicy(t, "")
 	f.cli(t, "quota", "set", "prefix", "ledger/", "--rate", "4321", "--yes")
 
 	f.holder, f.other = f.client(t, hostileClient), f.client(t, "worker-7")
@@ -131,7 +143,6 @@ func start(t *testing.T) *fixture {
 	held, err := locks.Describe(t.Context(), &lockv1.DescribeRequest{Name: hostileName})
 	check(t, err)
 	f.holderSession = held.Holders[0].Session
-	f.tab = openTab(t, chromium, c.URL(c.HTTP, console.Prefix))
 	return f
 }
 
@@ -198,13 +209,6 @@ func (f *fixture) testSignIn(t *testing.T) {
 	f.awaitText(t, "#viewer", "admin")
 	if cookie := evaluate[string](t, f.tab, "document.cookie"); cookie != "" {
 		t.Errorf("scripts can read the cookie %q", cookie)
-	}
-	// The browser has no client certificate, so another client checks that one replaces the sign-in.
-	resp, err := f.cluster.HTTPClient(cluster.Admin).Get(f.base + "locks")
-	check(t, err)
-	defer resp.Body.Close()
-	if page, _ := io.ReadAll(resp.Body); !strings.Contains(string(page), `id="viewer">admin<`) {
-		t.Errorf("with a client certificate: %s: %s", resp.Status, page)
 	}
 }
 

@@ -66,14 +66,14 @@ func (f *fixture) testPolicy(t *testing.T) {
 
 // startIngress runs nginx with the documented location, and returns the URL of the console behind it. It has another
 // host name than the gateway, so the two share no cookies.
-func (f *fixture) startIngress(t *testing.T) string {
+func (f *fixture) startIngress(t *testing.T, gateway string) string {
 	const nginx = "/usr/sbin/nginx"
 	if _, err := os.Stat(nginx); err != nil {
 		t.Skip("install nginx to enable (apt-get install nginx): nginx was not found")
 	}
 	guide, err := os.ReadFile("../../../docs/operate/console.md")
 	check(t, err)
-	location := strings.NewReplacer("10.0.0.1:7421", f.cluster.HTTP, "/etc/mortise/ca.crt", f.cluster.CAFile()).
+	location := strings.NewReplacer("10.0.0.1:7421", gateway, "/etc/mortise/ca.crt", f.cluster.CAFile()).
 		Replace(regexp.MustCompile("(?s)```nginx(.*?)```").FindStringSubmatch(string(guide))[1])
 	_, port, _ := strings.Cut(cluster.FreeAddr(t), ":")
 	pair, err := f.cluster.CA.IssueNode("proxy", []string{"localhost"}, cluster.CertValidity)
@@ -99,7 +99,7 @@ func (f *fixture) startIngress(t *testing.T) string {
 // testIngress relies on the browser's console to report any request outside the prefix, for which nginx has no page.
 func (f *fixture) testIngress(t *testing.T) {
 	direct := f.base
-	f.base = f.startIngress(t)
+	f.base = f.startIngress(t, f.cluster.HTTP)
 	defer func() { f.base = direct }()
 	defer perform(t, f.tab, chromedp.Navigate("about:blank")) // ends the refreshes before nginx stops
 
@@ -114,16 +114,14 @@ func (f *fixture) testIngress(t *testing.T) {
 			(e) => (e.href ?? e.action).startsWith(%q)) && document.forms[0]?.token === undefined`, f.base)
 	}
 
-	const refresh = `htmx.trigger("#refresh", "refresh"), true`
 	f.open(t, lockPage("ingress"))
 	f.awaitText(t, "#holders", "no holder")
 	g := lock(t, f.other, "ingress")
-	evaluate[bool](t, f.tab, refresh)
 	f.awaitText(t, "#holders", "worker-7")
 	check(t, g.Release(t.Context()))
 
 	// A refresh after a sign-out in another tab must lead to the form.
-	evaluate[bool](t, f.tab, `fetch("sign-out", {method: "POST"}).then(() => (%s))`, refresh)
+	evaluate[bool](t, f.tab, `fetch("sign-out", {method: "POST"}).then(() => true)`)
 	f.await(t, "the sign-in page", `location.href.startsWith(%q) && document.readyState === "complete"`,
 		f.base+"sign-in?next=lock")
 }

@@ -39,14 +39,23 @@ func findChromium(t *testing.T) string {
 	return path
 }
 
-func openTab(t *testing.T, chromium, base string) *tab {
+func openTab(t *testing.T, chromium, base string, extra ...chromedp.ExecAllocatorOption) *tab {
 	options := slices.Concat(chromedp.DefaultExecAllocatorOptions[:], []chromedp.ExecAllocatorOption{
 		chromedp.ExecPath(chromium), chromedp.IgnoreCertErrors, chromedp.DisableGPU, chromedp.WindowSize(1280, 900),
 		chromedp.Flag("disable-component-update", true), chromedp.StartTimeout(timeout),
-	})
+	}, extra)
 	ctx, stopBrowser := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(stopBrowser)
-	ctx, closeTab := chromedp.NewContext(ctx)
+	return attach(ctx, t, base)
+}
+
+// newWindow returns a tab of the same browser. It has its own window, because a tab in the background is not refreshed.
+func (b *tab) newWindow(t *testing.T) *tab {
+	return attach(b.ctx, t, b.base, chromedp.WithNewWindow(true))
+}
+
+func attach(parent context.Context, t *testing.T, base string, options ...chromedp.ContextOption) *tab {
+	ctx, closeTab := chromedp.NewContext(parent, options...)
 	t.Cleanup(closeTab)
 	if err := chromedp.Do(ctx); err != nil {
 		t.Fatal(err)
@@ -75,13 +84,26 @@ func openTab(t *testing.T, chromium, base string) *tab {
 func (b *tab) run(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) {
 		test(t)
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		for _, m := range b.messages {
-			t.Errorf("browser console: %s", m)
-		}
-		b.messages = nil
+		b.checkConsole(t)
 	})
+}
+
+// checkConsole reports and removes the errors in the browser's console.
+func (b *tab) checkConsole(t *testing.T) {
+	t.Helper()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, m := range b.messages {
+		t.Errorf("browser console: %s", m)
+	}
+	b.messages = nil
+}
+
+// forgetErrors removes the errors of the responses with an HTTP status, of which a retrying page gets any number.
+func (b *tab) forgetErrors(status string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.messages = slices.DeleteFunc(b.messages, func(m string) bool { return strings.Contains(m, "status of "+status) })
 }
 
 // expectError waits for an error in the browser's console, and removes it.
