@@ -3,8 +3,8 @@
 package memory
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"math"
 	"os"
@@ -15,13 +15,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
+	sysmemory "github.com/pbnjay/memory"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/observe/scrape"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
+	"github.com/mortise-lock/mortise/ops/internal/cgroup"
 )
 
 // The pressure levels.
@@ -63,13 +64,13 @@ func Limit(settingMiB int, log *slog.Logger) (limit uint64, source string) {
 	if settingMiB > 0 {
 		return uint64(settingMiB) << 20, "memory_limit_mib"
 	}
-	machine, _ := memlimit.FromSystem() // 0 if unknown
-	switch cgroup, err := memlimit.FromCgroup(); {
-	case err == nil && (machine == 0 || cgroup < machine):
-		return cgroup, "cgroup"
-	case err != nil && !errors.Is(err, memlimit.ErrNoLimit) && !errors.Is(err, memlimit.ErrNoCgroup) &&
-		!errors.Is(err, memlimit.ErrCgroupsNotSupported):
+	self, err := cgroup.Self()
+	if err != nil {
 		log.Warn("cannot read the cgroup's memory limit; set memory_limit_mib if there is one", "error", err)
+	}
+	machine := sysmemory.TotalMemory() // 0 if unknown
+	if limit := self.MemoryBytes(); limit < cmp.Or(machine, math.MaxUint64) {
+		return limit, "cgroup"
 	}
 	return machine, "machine"
 }
