@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -24,12 +25,12 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
 )
 
-// Member is the metadata that a node advertises. Its JSON encoding must fit in memberlist.MetaMaxSize (512
-// bytes).
+// Member is the metadata that a node advertises. Its encoding must fit in memberlist.MetaMaxSize (512 bytes), which
+// suffices for the longest host name, region and zone.
 type Member struct {
 	Name string `json:"-"`
 	// Address is the host:port of the internal listener. GatewayAddress and HTTPAddress belong to the
-	// embedded gateway, if any.
+	// embedded gateway, if any. They are not advertised if they do not fit; the node itself writes them to the map.
 	Address        string `json:"a"`
 	GatewayAddress string `json:"g,omitempty"`
 	HTTPAddress    string `json:"h,omitempty"`
@@ -45,6 +46,26 @@ type Member struct {
 	Nonce uint64 `json:"j,omitempty"`
 	// Gossip is the advertised gossip address (host:port).
 	Gossip string `json:"-"`
+}
+
+// encode returns nil if m exceeds the limit even without the addresses of its gateway.
+func (m Member) encode(limit int) []byte {
+	b, err := json.Marshal(m)
+	if len(b) > limit {
+		m.GatewayAddress, m.HTTPAddress = "", ""
+		b, err = json.Marshal(m)
+	}
+	if err != nil || len(b) > limit {
+		return nil
+	}
+	return b
+}
+
+// fits reports whether m can still be encoded when the node belongs to a cluster with a long history.
+func (m Member) fits() bool {
+	m.ClusterID, m.Nonce = strings.Repeat("0", 32), 0
+	m.Node, m.MapGeneration, m.MapSegment = 1e8, 1e15, math.MaxUint64
+	return m.encode(memberlist.MetaMaxSize) != nil
 }
 
 // Config configures Start.
@@ -123,10 +144,9 @@ func Start(cfg Config) (*Gossip, error) {
 	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{}, moves: map[string]move{},
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
 	g.strangers, g.onMessage, g.onSighting = map[string]stranger{}, cfg.OnMessage, cfg.OnSighting
-	const maxMeta = memberlist.MetaMaxSize - 100 // the cluster ID and node ID are added later
-	if g.NodeMeta(memberlist.MetaMaxSize) == nil || cfg.Self.ClusterID == "" && g.NodeMeta(maxMeta) == nil {
-		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses",
-			cfg.Self.Name, maxMeta)
+	if !cfg.Self.fits() {
+		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use a shorter address, region or zone",
+			cfg.Self.Name, memberlist.MetaMaxSize)
 	}
 	bind, advertise, err := resolveAddresses(cfg)
 	if err != nil {
@@ -291,11 +311,7 @@ func (g *Gossip) Close() error {
 func (g *Gossip) NodeMeta(limit int) []byte {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	b, err := json.Marshal(g.self)
-	if err != nil || len(b) > limit {
-		return nil
-	}
-	return b
+	return g.self.encode(limit)
 }
 
 // Send sends one encrypted datagram to a gossip address (IP:port), whether or not a member is alive there. It may be

@@ -3,6 +3,8 @@ package gossip
 import (
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -71,6 +73,39 @@ func TestCloseAtOnce(t *testing.T) {
 	go func() { errs <- a.Close() }()
 	if err := errors.Join(b.Close(), <-errs); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestLongNames(t *testing.T) {
+	pod := func(release, namespace int) string {
+		name := strings.Repeat("r", release)
+		return name + "-0." + name + "-peers." + strings.Repeat("n", namespace) + ".svc.cluster.local"
+	}
+	a := start(t, "a")
+	defer a.Close()
+	label := strings.Repeat("x", 64)
+	for i, host := range []string{pod(33, 23), pod(53, 63), strings.Repeat("h", 253)} {
+		self := Member{
+			Name: fmt.Sprint("long", i), Address: host + ":17422", GatewayAddress: host + ":17420",
+			HTTPAddress: host + ":17421", Region: label, Zone: label, Nonce: math.MaxUint64,
+		}
+		g, err := Start(Config{Self: self, Listen: "127.0.0.1:0", Join: []string{a.Addr()},
+			Keys: clusterkey.Fixed("0123456789abcdef0123456789abcdef")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = g.Close() })
+		advertises := func(node uint64) bool {
+			return slices.ContainsFunc(a.Members(), func(m Member) bool {
+				return m.Address == self.Address && m.Zone == label && m.Node == node
+			})
+		}
+		eventually(t, "the node's address", func() bool { return advertises(0) })
+		g.SetSelf(func(m *Member) {
+			m.ClusterID, m.Node, m.Nonce = strings.Repeat("c", 32), 4096, 0
+			m.MapGeneration, m.MapSegment = 1e9, math.MaxUint64
+		})
+		eventually(t, "the node's ID", func() bool { return advertises(4096) })
 	}
 }
 

@@ -234,6 +234,9 @@ func overlap(a, b string) bool {
 	return portA == portB && (hostA == hostB || isUnspecified(hostA) || isUnspecified(hostB))
 }
 
+// maxHostBytes is the length of the longest DNS name. Gossip has room for such a host with any region and zone.
+const maxHostBytes = 253
+
 // checkAddress validates a host:port value of the setting at path. name identifies the value in messages.
 func (l *loader) checkAddress(name, path, a string) bool {
 	host, port, err := net.SplitHostPort(a)
@@ -247,6 +250,10 @@ func (l *loader) checkAddress(name, path, a string) bool {
 	}
 	if host == "" {
 		l.errorAtSetting(path, "%s must include a host; use 0.0.0.0:%s for all interfaces", name, port)
+		return false
+	}
+	if len(host) > maxHostBytes {
+		l.errorAtSetting(path, "%s must have a host of at most %d characters, got %d", name, maxHostBytes, len(host))
 		return false
 	}
 	if _, err := netip.ParseAddr(host); err != nil && !isHostName(host) {
