@@ -79,6 +79,13 @@ func (m *mutableMap) retire(c *placementv1.AddNodeCommand, old *placementv1.Node
 	return nil
 }
 
+// RegionChangeSteps tells an admin how to move the host of a running node to another region. SIGTERM makes the node
+// wait while a quorum needs it. The decommission comes last, because the replicas may have no target but the same host.
+func RegionChangeSteps(name, region string) string {
+	return fmt.Sprintf("stop %s with SIGTERM, start it with region: %s, a new name and a new, empty data_dir, and "+
+		"then run mortise node decommission %[1]s", name, region)
+}
+
 // PlaceholderAddress returns the address under which a node is listed after another node has taken over its address.
 // It never resolves.
 func PlaceholderAddress(node uint64) string { return fmt.Sprintf("node-%d.invalid:1", node) }

@@ -93,6 +93,9 @@ var levels = []string{"critical", "warning", "ok"}
 
 // nodeCards returns the nodes by zone, and within a zone by severity.
 func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResponse) (cards []nodeCard) {
+	if st.GetMap() == nil {
+		return nil
+	}
 	leaders, rates := map[uint64]int{}, map[uint64]*placementv1.Rates{}
 	for _, s := range st.GetShards() {
 		leaders[s.LeaderNode]++
@@ -100,6 +103,7 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 	for _, l := range loads.GetNodes() {
 		rates[l.Node] = l.Recent
 	}
+	cluster := health.NewCluster(st.Map, st.Nodes)
 	for _, s := range st.GetNodes() {
 		c := nodeCard{
 			Node: placement.NodeByID(st.Map, s.Node), Status: s, Leaders: leaders[s.Node], Load: rates[s.Node],
@@ -107,7 +111,8 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 		if c.Node == nil {
 			continue
 		}
-		c.State = health.NodeState(c.Node, s)
+		verdict := cluster.Judge(c.Node)
+		c.State = verdict.State
 		switch c.State {
 		case health.Up:
 			c.Level = "ok"
@@ -116,7 +121,7 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 		case health.Full:
 			c.Level, c.Note = "critical", "Its disk is nearly full."
 		default:
-			c.Level, c.Note = "warning", s.NotReady
+			c.Level, c.Note = "warning", verdict.NotReady
 		}
 		cards = append(cards, c)
 	}

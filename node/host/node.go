@@ -47,6 +47,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/fork"
+	"github.com/mortise-lock/mortise/placement/load"
 )
 
 // Node is a running node. It creates, connects and stops the node's components. Its methods are safe for concurrent
@@ -55,6 +56,7 @@ type Node struct {
 	proc        *process.Process
 	storage     storage.Dir
 	maps        *storage.Maps
+	crashes     storage.Crashes
 	peers       *directory.Directory
 	leaders     workerpool.Leaders
 	gateways    *nodeservice.Service
@@ -96,7 +98,7 @@ func newNode(cfg Config) *Node {
 	n := &Node{health: health.NewServer()}
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	proc, dir := process.New(cfg, n.fatal), &n.storage
-	n.proc, dir.Proc = proc, proc
+	n.proc, dir.Proc, n.crashes.Storage = proc, proc, dir
 	n.maps = storage.NewMaps(dir)
 	n.peers = &directory.Directory{
 		Proc: proc, Storage: dir, Maps: n.maps, Conns: directory.NewClusterPool(proc, n.maps),
@@ -118,7 +120,7 @@ func newNode(cfg Config) *Node {
 	})
 	n.reporter = &nodestatus.Reporter{
 		Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers, Refusals: &n.refusals, Leaders: &n.leaders,
-		Gateways: n.gateways, Stop: n.stopWaiter, Member: n.member.Load, Vitals: n.watch,
+		Gateways: n.gateways, Stop: n.stopWaiter, Member: n.member.Load, Vitals: n.watch, Crashes: &n.crashes,
 	}
 	n.metrics = nodestatus.NewMetrics(n.reporter)
 	n.peerService = &peerservice.Service{
@@ -179,7 +181,7 @@ func (n *Node) open() error {
 	} else if err := n.boot.LoadNonce(); err != nil {
 		return err
 	}
-	self.Nonce = n.boot.Nonce
+	self.Nonce, self.RegionIsDefault = n.boot.Nonce, !known && n.proc.Config.RegionIsDefault
 	<-await.Next(eventloop.TickInterval) // memberlist's tickers, which start now, then share the wakeups of the others
 	n.peers.Gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.Config.Gossip.Listen, Advertise: n.proc.Config.Gossip.Advertise,
@@ -253,6 +255,9 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		n.peers.ReportExit(m, err)
 		return err
 	}
+	if err := n.crashes.Begin(); err != nil {
+		return err
+	}
 	proc, cfg := n.proc, &n.proc.Config
 	proc.Identity.Store(&id)
 	mb := &member.Member{
@@ -301,7 +306,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	mb.Workers.Start(workerpool.Hooks{Prepare: n.watch.Prepare, Dispatch: n.dispatch, Seconds: n.metrics.StepSeconds})
 	mb.Workers.RepeatHeartbeats(n.send)
 	n.peers.Gossip.SetSelf(func(g *gossip.Member) {
-		g.ClusterID, g.Node, g.Nonce = id.ClusterID, id.NodeID, 0
+		g.ClusterID, g.Node, g.Nonce, g.RegionIsDefault = id.ClusterID, id.NodeID, 0, false
 		g.MapGeneration, g.MapSegment = m.Generation, placement.LastSegment(m.Lineage).GetId()
 	})
 	n.proc.Log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.Config.Name,
@@ -324,6 +329,11 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	proc.Work.Go(func() { n.leases.Run(n.maps, mb.Workers) })
 	proc.Every(rollback.WitnessInterval, func() { _ = n.witness.Save() }) // the log store reports its own failure
 	proc.Work.Go(func() { n.placement.Driver.Run(proc.Ctx, id.NodeID) })
+	proc.Work.Go(func() {
+		if await.Sleep(proc.Ctx, load.StableRun) {
+			_ = n.crashes.Stable() // the log store reports its own failure
+		}
+	})
 	return nil
 }
 

@@ -71,6 +71,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 		n.proc.Log.Warn("leadership transfers timed out; stopping anyway")
 	}
 	defer n.proc.Log.Info("node stopped")
+	_ = n.crashes.End() // stop reports a failure of the log store
 	return n.stop()
 }
 

@@ -58,8 +58,8 @@ const (
 	MaxProbation = time.Hour
 )
 
-// A node is in a crash loop from its loopRestarts-th restart in a row, until one process has run for stableRun.
-const loopRestarts, stableRun = 3, 30 * time.Second
+// A node is in a crash loop from its LoopRestarts-th restart in a row, until one process has run for StableRun.
+const LoopRestarts, StableRun = 3, 30 * time.Second
 
 // Tracker aggregates reports. Create it with NewTracker. It is not safe for concurrent use.
 type Tracker struct {
@@ -196,7 +196,7 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 	}
 	if last != nil && !same {
 		n.restarts, n.RestartedAt = n.restarts+1, now
-	} else if n.restarts == 0 || now-n.RestartedAt >= stableRun {
+	} else if n.restarts == 0 || now-n.RestartedAt >= StableRun {
 		n.restarts, n.stableAt = 0, now
 	}
 	unfit := same && r.UnfitTicks > last.UnfitTicks
@@ -316,7 +316,7 @@ func (t *Tracker) ReportAge(id uint64, now time.Duration) time.Duration {
 
 // Downtime is like ReportAge, but a node in a crash loop counts as down since the start of the loop.
 func (t *Tracker) Downtime(id uint64, now time.Duration) time.Duration {
-	if n := t.nodes[id]; n != nil && n.restarts >= loopRestarts {
+	if n := t.nodes[id]; n != nil && n.restarts >= LoopRestarts {
 		return now - n.stableAt
 	}
 	return t.ReportAge(id, now)

@@ -201,7 +201,20 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 			zone = "zone " + n.Zone
 		}
 		f.Advice += " If it will not return, start another node in " + zone + ". To run with fewer nodes instead, " +
-			"decommission it."
+			"decommission it." + s.misplacedSuccessor(n)
 	}
 	return f
+}
+
+// misplacedSuccessor returns advice on a newer node that may have been meant to replace n, but has joined a region
+// without lock shards. It returns "" if there is none.
+func (s *State) misplacedSuccessor(n node) string {
+	for _, o := range s.nodes(func(o node) bool { return o.Id > n.Id && o.Region != n.Region && o.responds() }) {
+		inRegion := func(x *placementv1.Shard) bool { return x.Id != 0 && x.Region == o.Region }
+		if placement.Active(o.Node) && !slices.ContainsFunc(s.Cluster.Map.Shards, inRegion) {
+			return fmt.Sprintf(" Node %s cannot replace it, because %[1]s is in region %s. If that is a mistake, %s.",
+				o.Name, o.Region, placement.RegionChangeSteps(o.Name, n.Region))
+		}
+	}
+	return ""
 }

@@ -146,6 +146,7 @@ var rules = []struct {
 	{ResourceFull, "resource-filling", fillingResources},
 	{ResourceFull, "session-limit", nearSessionLimit},
 	{CertificateOrKey, "certificate-due", dueCertificates},
+	{CertificateOrKey, "certificate-host", missingHosts},
 	{CertificateOrKey, "tls-failing", tlsFails.find},
 	{CertificateOrKey, "reload-failed", failedReloads},
 	{CertificateOrKey, "wrong-key", wrongKeys},

@@ -87,6 +87,11 @@ func TestFindings(t *testing.T) {
 			f.kill(3)
 			f.m.Nodes[2].State = placementv1.NodeState_NODE_STATE_DECOMMISSIONING
 		}, atRisk + "warning node-down: cluster status"},
+		{"certificate for another host", func(f *fixture) {
+			f.certificate("cert_file", 365*day, 300*day)
+			f.nodes[1].Certificates = f.nodes[0].Certificates
+			f.m.Nodes[0].GatewayAddress, f.m.Nodes[1].GatewayAddress = "10.0.0.1:7420", "10.0.0.2:7420"
+		}, "warning certificate-or-key: cert create-node n2 10.0.0.2 10.0.0.1 --overwrite"},
 		{"two failovers", func(f *fixture) { f.nodes[1].Replicas[0].Failovers = 2 }, ""},
 		{"three failovers", func(f *fixture) { f.nodes[1].Replicas[0].Failovers = 3 },
 			"warning frequent-elections: shard show 0"},

@@ -104,9 +104,10 @@ func nodeStopping(s *State, n node) *Finding {
 	return f
 }
 
+// nodeNotReady covers the reasons that a node gives itself. The other reasons of health.Verdict have their own rules.
 func nodeNotReady(s *State, n node) *Finding {
 	if n.status.GetNotReady() == "" || s.unavailable() || s.hasLinkFailure() || len(wrongKeys(s)) > 0 ||
-		nodeStopping(s, n) != nil {
+		nodeStopping(s, n) != nil || s.expiredCertificate(s.serverOf(n)) != nil {
 		return nil
 	}
 	return &Finding{

@@ -220,6 +220,29 @@ func (s *State) certificateFinding(v server, c *placementv1.Certificate, owners 
 	return f
 }
 
+// missingHosts reports the nodes whose certificate clients reject at the gateway's address.
+func missingHosts(s *State) (found []Finding) {
+	cluster := health.NewCluster(s.Cluster.Map, s.Cluster.Nodes)
+	for _, n := range s.nodes(node.responds) {
+		host := cluster.MissingHost(n.Node)
+		if host == "" {
+			continue
+		}
+		hosts := health.OwnCertificate(n.status.Certificates).Hosts
+		found = append(found, Finding{
+			Severity: Warning, Object: n.Name, Nodes: []string{n.Name},
+			Cause: fmt.Sprintf("The certificate of node %s is not valid for %s, so clients cannot connect to its "+
+				"gateway at %s.", n.Name, host, n.GatewayAddress),
+			Advice: "Issue a new certificate and replace the node's files, which it reloads without a restart. If " +
+				"clients use another address, set gateway.advertise to that address instead.",
+			Commands: []string{
+				command("cert create-node", "--overwrite", slices.Concat([]string{n.Name, host}, hosts)...),
+			},
+		})
+	}
+	return found
+}
+
 // tokensAhead reports a token counter that a wrong clock has raised. The counter does not follow the clock until the
 // clock has caught up.
 func tokensAhead(s *State) []Finding {

@@ -51,6 +51,12 @@ func (f fixture) doubt(from, to uint64, standing placementv1.LinkStanding) {
 	f.nodes[from-1].Links = append(f.nodes[from-1].Links, &placementv1.Link{Node: to, Standing: standing})
 }
 
+// certify gives a node a gateway on a host, and a certificate for the given hosts.
+func (f fixture) certify(node int, gateway string, hosts ...string) {
+	f.m.Nodes[node-1].GatewayAddress = gateway + ":7420"
+	f.nodes[node-1].Certificates = []*placementv1.Certificate{{File: "cert_file", Hosts: hosts}}
+}
+
 func TestEvaluate(t *testing.T) {
 	const (
 		under   = "DEGRADED serving; 1 of 2 shards are under-replicated: 1"
@@ -103,6 +109,28 @@ func TestEvaluate(t *testing.T) {
 			"DEGRADED serving; 1 of 3 nodes have a nearly full disk: n2"},
 		{"node not ready", func(f fixture) { f.nodes[1].NotReady = "stopping" },
 			"DEGRADED serving; 1 of 3 nodes are not ready: n2 (stopping)"},
+		{"writes fail", func(f fixture) { f.nodes[1].WriteError = "read-only file system" },
+			"DEGRADED serving; 1 of 3 nodes are not ready: n2 (writes to its data directory fail)"},
+		{"certificate for another host", func(f fixture) {
+			f.certify(1, "10.0.0.1", "10.0.0.1", "locks.test")
+			f.certify(2, "10.0.0.2", "10.0.0.1", "locks.test")
+		}, "DEGRADED serving; 1 of 3 nodes are not ready: n2 (its certificate is not valid for 10.0.0.2)"},
+		{"certificate without hosts", func(f fixture) { f.certify(1, "n1.test", "n1.test"); f.certify(2, "n2.test") },
+			"DEGRADED serving; 1 of 3 nodes are not ready: n2 (its certificate is not valid for n2.test)"},
+		{"other spellings of a host", func(f fixture) {
+			f.certify(1, "10.0.0.1", "10.0.0.1")
+			f.certify(2, "N2.locks.test", "*.locks.test")
+			f.certify(3, "[fd00:0::3]", "fd00::3")
+		}, healthy},
+		{"certificates for a load balancer", func(f fixture) {
+			f.certify(1, "10.0.0.1", "locks.test")
+			f.certify(2, "10.0.0.2", "locks.test")
+		}, healthy},
+		{"certificate of a node without a gateway", func(f fixture) {
+			f.certify(1, "10.0.0.1", "10.0.0.1")
+			f.certify(2, "10.0.0.2")
+			f.m.Nodes[1].GatewayAddress = ""
+		}, healthy},
 		{"spare without leader", func(f fixture) { f.replica(1, 1).Role, f.m.Shards[1].Owns = "FOLLOWER", nil },
 			"DEGRADED serving; 1 of 2 shards have no leader: 1; those shards own no names"},
 		{"one voter down and one lagging", func(f fixture) {

@@ -1,6 +1,8 @@
 package health
 
 import (
+	"cmp"
+
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 )
@@ -11,22 +13,40 @@ const (
 	Down     = "down"     // does not respond to the node that evaluates the cluster
 	Full     = "full"     // low on disk space
 	Stopping = "stopping" // has been asked to stop
-	Unready  = "unready"  // fails its readiness check, or misses the leader of a shard in its region
+	Unready  = "unready"  // responds, but clients cannot rely on it; see Verdict.NotReady
 )
 
-// NodeState returns the state of a node in one word. s may be nil.
-func NodeState(n *placementv1.Node, s *placementv1.NodeStatus) string {
-	switch {
-	case !s.GetReachable():
-		return Down
-	case s.Stopping:
-		return Stopping
-	case s.LowOnSpace:
-		return Full
-	case s.NotReady != "":
-		return Unready
+// Verdict is the judgement of a node.
+type Verdict struct {
+	// State is one word.
+	State string
+	// NotReady is the reason why clients cannot rely on a node that responds, or "". It can accompany the states
+	// Stopping and Full too. It covers more than the node's readiness check, which decides only where clients are sent.
+	NotReady string
+}
+
+// Judge is the only judgement of a node, on which the cluster's health, the CLI and the console rest.
+func (c *Cluster) Judge(n *placementv1.Node) Verdict {
+	s := c.nodes[n.Id]
+	if !s.GetReachable() {
+		return Verdict{State: Down}
 	}
-	return placement.StateName(n)
+	v := Verdict{State: placement.StateName(n), NotReady: s.NotReady}
+	if s.WriteError != "" {
+		v.NotReady = cmp.Or(v.NotReady, "writes to its data directory fail")
+	}
+	if host := c.MissingHost(n); host != "" {
+		v.NotReady = cmp.Or(v.NotReady, "its certificate is not valid for "+host)
+	}
+	switch {
+	case s.Stopping:
+		v.State = Stopping
+	case s.LowOnSpace:
+		v.State = Full
+	case v.NotReady != "":
+		v.State = Unready
+	}
+	return v
 }
 
 // AllShardsService is the name under which a gateway's gRPC health service reports whether it reaches the leader of

@@ -100,16 +100,16 @@ func (c *Cluster) countNodes(h *placementv1.Health) (notReady []string) {
 			continue
 		}
 		h.Nodes++
-		s := c.nodes[n.Id]
-		if !s.GetReachable() {
+		v := c.Judge(n)
+		if v.State == Down {
 			h.NodesDown = append(h.NodesDown, n.Name)
 		}
-		if s.GetLowOnSpace() {
+		if c.nodes[n.Id].GetLowOnSpace() { // also while it stops
 			h.NodesLowOnSpace = append(h.NodesLowOnSpace, n.Name)
 		}
-		if s.GetNotReady() != "" {
+		if v.NotReady != "" {
 			h.NodesNotReady = append(h.NodesNotReady, n.Name)
-			notReady = append(notReady, fmt.Sprintf("%s (%s)", n.Name, s.NotReady))
+			notReady = append(notReady, fmt.Sprintf("%s (%s)", n.Name, v.NotReady))
 		}
 	}
 	return notReady

@@ -44,6 +44,8 @@ type Member struct {
 	MapSegment uint64 `json:"s,omitempty"`
 	// Nonce identifies the data directory of a node that has no ID yet.
 	Nonce uint64 `json:"j,omitempty"`
+	// RegionIsDefault is true for a node that has no ID yet, and no configured region.
+	RegionIsDefault bool `json:"d,omitempty"`
 	// Gossip is the advertised gossip address (host:port).
 	Gossip string `json:"-"`
 }
@@ -63,7 +65,7 @@ func (m Member) encode(limit int) []byte {
 
 // fits reports whether m can still be encoded when the node belongs to a cluster with a long history.
 func (m Member) fits() bool {
-	m.ClusterID, m.Nonce = strings.Repeat("0", 32), 0
+	m.ClusterID, m.Nonce, m.RegionIsDefault = strings.Repeat("0", 32), 0, false
 	m.Node, m.MapGeneration, m.MapSegment = 1e8, 1e15, math.MaxUint64
 	return m.encode(memberlist.MetaMaxSize) != nil
 }

@@ -2,6 +2,7 @@ package nodestatus
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 	"slices"
 	"sync"
@@ -31,6 +32,7 @@ type Reporter struct {
 	Proc     *process.Process
 	Storage  *storage.Dir
 	Maps     *storage.Maps
+	Crashes  *storage.Crashes
 	Peers    *directory.Directory
 	Refusals *directory.Refusals
 	Leaders  *workerpool.Leaders
@@ -72,6 +74,18 @@ func (sr *Reporter) Unready() string {
 		if mb != nil && o.ReplacedBy == uint64(mb.Node) {
 			return "the replicas of the lost node " + o.Name + " are being rebuilt"
 		}
+	}
+	return ""
+}
+
+// unreliable returns a reason that degrades the cluster's health, or "". Unready omits these reasons, because a rolling
+// restart that repairs the node must not wait for them.
+func (sr *Reporter) unreliable() string {
+	if crashes := sr.Crashes.Count(); crashes >= load.LoopRestarts {
+		return fmt.Sprintf("it has crashed %d times without running for %.0f s", crashes, load.StableRun.Seconds())
+	}
+	if sr.Proc.CertificateExpired() {
+		return "its certificate has expired"
 	}
 	return ""
 }
@@ -131,6 +145,9 @@ func (sr *Reporter) readStatus() *placementv1.NodeStatus {
 		return s
 	}
 	s.Stopping, s.Leaving = sr.Stop.Stopping(), sr.Stop.Leaving() || sr.Condition().Ineligible() != ""
+	if !s.Stopping { // the reason of a stopping node is what it waits for
+		s.NotReady = cmp.Or(s.NotReady, sr.unreliable())
+	}
 	s.Node, s.Refusals = uint64(mb.Node), sr.Refusals.List()
 	s.Process, s.WriteError = sr.Proc.Config.Process(), sr.Storage.Snapshots.WriteError()
 	s.GossipAddress, s.Forks = sr.Peers.Gossip.Addr(), sr.Peers.Forks()

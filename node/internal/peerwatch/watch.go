@@ -5,7 +5,6 @@
 package peerwatch
 
 import (
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -78,9 +77,7 @@ func (w *Watch) publish(workers *workerpool.Pool) {
 	perf, shortage := w.performance.Load(), w.shortage.Load()
 	r := lifecycle.Resources{
 		Slow: perf.impaired, LowOnSpace: w.Storage.Log.LowOnSpace(),
-		CertificateExpired: slices.ContainsFunc(w.Proc.Config.Certificates(), func(c *placementv1.Certificate) bool {
-			return c.File == "cert_file" && c.NotAfterUnixMs < time.Now().UnixMilli()
-		}),
+		CertificateExpired: w.Proc.CertificateExpired(),
 	}
 	s := &sample{lowOnSpace: r.LowOnSpace}
 	s.impairment, s.cause = r.Impairment()

@@ -25,6 +25,8 @@ type Config struct {
 	// Name must be unique in the cluster and stable across restarts.
 	Name         string
 	Region, Zone string
+	// RegionIsDefault is true if Region was not configured. The node then does not found a region beside others.
+	RegionIsDefault bool
 	// DataDir is created if missing, and locked against other processes.
 	DataDir string
 	// Listen is the address of the internal gRPC listener; port 0 picks a free port. Advertise is the address that

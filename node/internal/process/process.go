@@ -119,3 +119,9 @@ func (p *Process) WhyNoCluster() string {
 	return "this node belongs to no cluster yet, and finds none through gossip.join; if the cluster is new, " +
 		health.AwaitsInit
 }
+
+// CertificateExpired reports whether the certificate that the node presents has expired.
+func (p *Process) CertificateExpired() bool {
+	own := health.OwnCertificate(p.Config.Certificates())
+	return own != nil && own.NotAfterUnixMs < time.Now().UnixMilli()
+}

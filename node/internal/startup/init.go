@@ -205,7 +205,8 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 	}
 	var infos []*placementv1.Node
 	var names []string
-	for _, g := range in.Peers.Gossip.Members() {
+	members := in.Peers.Gossip.Members()
+	for _, g := range members {
 		if g.ClusterID != "" {
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"node %s (%s) already belongs to cluster %s, which this node will join without an init; rerun an "+
@@ -225,6 +226,9 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"joined so far: %d (%s), needed: %d; start the others and check their gossip.join",
 			len(infos), strings.Join(names, ", "), want)
+	}
+	if err := checkRegionsForInit(members); err != nil {
+		return nil, status.Error(codes.FailedPrecondition, err.Error())
 	}
 	bound, now, err := in.checkPredecessors(ctx, infos, q.DryRun)
 	if err != nil {

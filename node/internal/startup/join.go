@@ -51,7 +51,10 @@ func (b *Bootstrapper) Discover() {
 				b.Proc.Fatal(b.Peers.Refuse(err))
 				return
 			}
-			err = b.Join(m.ClusterId)
+			err = b.checkRegionForJoin(m)
+			if err == nil {
+				err = b.Join(m.ClusterId)
+			}
 		}
 		if err == nil || b.Proc.Ctx.Err() != nil {
 			b.Proc.JoinError.Store(nil)

@@ -46,6 +46,8 @@ const (
 	MetaPeers = "peers"     // the positions of the peers' directories
 	// MetaLeaders is when each replica last knew a leader.
 	MetaLeaders = "leaders"
+	// MetaCrashes is the number of crashes in a row, if the current run crashes too.
+	MetaCrashes = "crashes"
 )
 
 // startupSyncTimeout bounds the wait for the writes of a bootstrap or a recovery.

@@ -219,7 +219,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				default:
 				}
 			}}
-		h.Process = s.processStatus
+		h.Process, h.RegionIsDefault = s.processStatus, c.Origin["region"] == ""
 		peers := new(connlimit.Gate) // so that a flood of clients does not delay the handshakes of servers, or gossip
 		h.PeerLimiter = limiter("internal", conns.unverified, peers)
 		h.GossipLimiter = limiter("gossip", conns.unverified, peers)

@@ -55,7 +55,7 @@ type material struct {
 	cert           tls.Certificate
 	key            policy.Hash
 	expiring       *x509.Certificate // the first to expire in the certificate's chain
-	hosts          []string          // the certificate's names and addresses, other than peer names
+	hosts          []string          // the certificate's names and addresses, other than pki.PeerName
 	peers, clients authorities
 	peerNames      []string
 }
@@ -67,9 +67,7 @@ func (f Files) parse(text contents) (*material, error) {
 		return nil, fmt.Errorf("%s with %s: %w", f.Cert, f.Key, err)
 	}
 	m.cert, m.key, m.expiring = cert, policy.HashKey(chain[0]), firstToExpire(chain)
-	m.hosts = slices.DeleteFunc(slices.Clone(chain[0].DNSNames), func(name string) bool {
-		return slices.Contains(f.PeerNames, name)
-	})
+	m.hosts = slices.DeleteFunc(slices.Clone(chain[0].DNSNames), func(name string) bool { return name == pki.PeerName })
 	for _, ip := range chain[0].IPAddresses {
 		m.hosts = append(m.hosts, ip.String())
 	}

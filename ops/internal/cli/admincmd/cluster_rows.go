@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
@@ -31,9 +33,11 @@ func nodeRows(st *placementv1.ClusterStatusResponse) (rows []nodeRow) {
 	for _, s := range st.Shards {
 		leaders[s.LeaderNode]++
 	}
+	cluster := health.NewCluster(st.Map, st.Nodes)
 	for _, n := range st.Map.Nodes {
-		s := cmp.Or(statuses[n.Id], new(placementv1.NodeStatus))
-		r := nodeRow{Node: n, NodeStatus: s, State: health.NodeState(n, s), Replicas: len(s.Replicas)}
+		s, verdict := proto.CloneOf(cmp.Or(statuses[n.Id], new(placementv1.NodeStatus))), cluster.Judge(n)
+		s.NotReady = verdict.NotReady
+		r := nodeRow{Node: n, NodeStatus: s, State: verdict.State, Replicas: len(s.Replicas)}
 		r.Leaders = leaders[n.Id]
 		if !placement.Active(n) {
 			r.AdminState = placement.StateName(n)
