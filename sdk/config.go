@@ -85,9 +85,9 @@ type Config struct {
 	// server-side limit or policy applies. Default: the backend of the gateways.
 	FastBackend fast.Backend
 	// Logger receives stream failures (Debug), grants, releases and resumptions (Info), late renewals, suspended and
-	// lost locks and invalid TLSFiles (Warn), and rejected sessions (Error). It also receives a warning, at most every
-	// 30 s, while calls wait for an unavailable service, one for an acquire that may be waiting for its own caller,
-	// and one at the release of a claim that has outlasted its reservation.
+	// lost locks, invalid TLSFiles and token files (Warn), and rejected sessions (Error). It also receives a warning,
+	// at most every 30 s, while calls wait for an unavailable service, one for an acquire that may be waiting for its
+	// own caller, and one at the release of a claim that has outlasted its reservation.
 	// Default: those three warnings go to [slog.Default], and nothing else is logged.
 	Logger *slog.Logger
 	// Hook, if set, observes every acquire and its grant, for metrics and traces.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/netip"
 	"net/url"
@@ -25,21 +26,26 @@ func BearerToken(token string) credentials.PerRPCCredentials {
 }
 
 // BearerTokenFile is like [BearerToken], but reads the token from a file whenever a [BearerTokenFunc] would be
-// called, so that another process can refresh it. While the file is missing, empty or invalid, the last token is used.
+// called, so that another process can refresh it. While the file is missing, empty or invalid, the last token is used,
+// and Config.Logger receives a warning.
 func BearerTokenFile(path string) credentials.PerRPCCredentials {
 	var mu sync.Mutex
 	var last string
-	return BearerTokenFunc(func(context.Context) (string, error) {
+	var warned bool
+	return BearerTokenFunc(func(ctx context.Context) (string, error) {
 		token, err := textfile.ReadToken(path)
 		mu.Lock()
 		defer mu.Unlock()
-		if err == nil {
-			last = token
+		switch log, _ := ctx.Value(loggerKey{}).(*slog.Logger); {
+		case err == nil:
+			last, warned = token, false
+		case last == "":
+			return "", err
+		case log != nil && !warned:
+			warned = true
+			log.Warn("mortise: the token file was not reloaded; using the last valid token", "error", err)
 		}
-		if last != "" {
-			return last, nil
-		}
-		return "", err
+		return last, nil
 	})
 }
 
@@ -86,6 +92,9 @@ func isLoopbackURL(s string) bool {
 // allowPlaintextKey is the context key by which Config.AllowPlaintextToken reaches a BearerTokenFunc.
 type allowPlaintextKey struct{}
 
+// loggerKey is the context key by which Config.Logger reaches a BearerTokenFile.
+type loggerKey struct{}
+
 // tokenSource lets a stream call its credentials again, with the request information that gRPC has supplied.
 type tokenSource struct {
 	get atomic.Pointer[func() (authorization string)] // nil unless the credentials have returned a token
@@ -99,6 +108,7 @@ type tokenSourceKey struct{}
 type clientCredentials struct {
 	credentials.PerRPCCredentials
 	allowPlaintext bool
+	log            *slog.Logger
 }
 
 func (c clientCredentials) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
@@ -129,6 +139,7 @@ func authorizationOf(headers map[string]string) string {
 
 func (c clientCredentials) fetch(ctx context.Context, uri []string) (map[string]string, error) {
 	ctx = context.WithValue(ctx, allowPlaintextKey{}, c.allowPlaintext)
+	ctx = context.WithValue(ctx, loggerKey{}, c.log)
 	var headers map[string]string
 	var err error
 	done := make(chan struct{})

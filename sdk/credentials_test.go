@@ -1,6 +1,7 @@
 package mortise
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,6 +35,26 @@ func TestBearerTokenFile(t *testing.T) {
 		}
 		if got, err := c(t.Context()); got != step.want {
 			t.Errorf("content %q: token %q, %v; want %q", step.content, got, err, step.want)
+		}
+	}
+}
+
+func TestBearerTokenFileWarnsOfLastToken(t *testing.T) {
+	var log strings.Builder
+	path := filepath.Join(t.TempDir(), "token")
+	c := clientCredentials{PerRPCCredentials: BearerTokenFile(path), log: slog.New(slog.NewTextHandler(&log, nil))}
+	for _, step := range []struct {
+		content  string
+		warnings int
+	}{{"secret", 0}, {`"secret"`, 1}, {`"secret"`, 1}, {"secret", 1}, {`"secret"`, 2}} {
+		if err := os.WriteFile(path, []byte(step.content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.GetRequestMetadata(t.Context(), "https://localhost"); err != nil {
+			t.Fatal(err)
+		}
+		if got := log.String(); strings.Count(got, "in quotes") != step.warnings || strings.Contains(got, "secret") {
+			t.Fatalf("after %s: want %d warnings without the token, got %q", step.content, step.warnings, got)
 		}
 	}
 }

@@ -51,7 +51,8 @@ type conn struct {
 func (p *pool) options() []grpc.DialOption {
 	opts := dialOptions(p.cfg.TLS)
 	if p.cfg.Credentials != nil {
-		opts = append(opts, grpc.WithPerRPCCredentials(clientCredentials{p.cfg.Credentials, p.cfg.AllowPlaintextToken}))
+		creds := clientCredentials{p.cfg.Credentials, p.cfg.AllowPlaintextToken, p.cfg.Logger}
+		opts = append(opts, grpc.WithPerRPCCredentials(creds))
 	}
 	return append(opts, p.cfg.DialOptions...)
 }
