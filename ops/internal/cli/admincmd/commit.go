@@ -130,11 +130,11 @@ func isStale(err error) bool {
 
 // commit applies a proposal, and returns the revision of its last request.
 func (a app) commit(ctx context.Context, p *proposal) (revision teamfile.Revision, err error) {
-	m, read := p.before, placement.IndexSettings(p.before)
+	m := p.before
 	for i, q := range p.batches {
 		if i > 0 {
 			m, err = a.CurrentMap(ctx)
-			refresh(q, read, m)
+			refresh(q, p.before, m)
 		}
 		var r *placementv1.ChangeSettingsResponse
 		if err == nil {
@@ -153,14 +153,19 @@ func (a app) commit(ctx context.Context, p *proposal) (revision teamfile.Revisio
 }
 
 // refresh bases the edits whose settings are still as read on the newer map m, which may be nil. The earlier requests
-// of a large change can displace the history that would show the edits to be current.
-func refresh(q *placementv1.ChangeSettingsRequest, read map[placement.Key]*placementv1.Setting, m *placementv1.Map) {
+// of a large change can displace the history that would show the edits to be current. The removal of a setting that a
+// team has adopted since stays stale.
+func refresh(q *placementv1.ChangeSettingsRequest, before, m *placementv1.Map) {
 	if m == nil {
 		return
 	}
-	current := placement.IndexSettings(m)
+	read, current := placement.IndexSettings(before), placement.IndexSettings(m)
+	readOwners, owners := placement.Owners(before), placement.Owners(m)
 	for _, e := range q.Edits {
-		if k := placement.KeyOf(e.Setting.Key); placement.SameSetting(read[k], current[k]) {
+		k := placement.KeyOf(e.Setting.Key)
+		adopted := owners[k] != "" && owners[k] != readOwners[k]
+		removes := e.Setting.Value == nil && !e.CheckOnly
+		if e.Seen != 0 && placement.SameSetting(read[k], current[k]) && (!removes || !adopted) {
 			e.Seen = m.Generation
 		}
 	}
