@@ -79,7 +79,8 @@ func NewPlan(m *placementv1.Map, teams []*Team, o Options) (Plan, error) {
 			case owner == "" || from == to:
 			case edits[from] == nil:
 				return Plan{}, fmt.Errorf("%s: the %v belongs to the team %s; to move it, remove it from the file of "+
-					"that team, and apply both files together", t.File, placement.KeyOf(s.Key), owner)
+					"that team, and apply both files together; if that team has no file any more, apply all files "+
+					"with --all --prune", t.File, placement.KeyOf(s.Key), owner)
 			default:
 				joined[from], edits[to], edits[from] = to, append(edits[to], edits[from]...), nil
 			}

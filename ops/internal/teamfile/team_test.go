@@ -156,3 +156,16 @@ func TestLoad(t *testing.T) {
 	_, err = Load([]string{dir}, nil)
 	wantError(t, dir, err, "values in total")
 }
+
+func TestPlanExplainsRenamedTeam(t *testing.T) {
+	renamed := []*Team{mustParseTeam(t, `{team: new, strict_only: ["a/*"]}`)}
+	m := &placementv1.Map{
+		Teams: []*placementv1.Team{{Name: "old", Keys: []*placementv1.SettingKey{renamed[0].Settings[0].Key}}},
+	}
+	if _, err := NewPlan(m, renamed, Options{Prune: true}); err == nil || !strings.Contains(err.Error(), "--all") {
+		t.Errorf("got %v, want an error that names --all", err)
+	}
+	if _, err := NewPlan(m, renamed, Options{Prune: true, All: true}); err != nil {
+		t.Error(err)
+	}
+}
