@@ -58,7 +58,7 @@ func (m *mutableMap) changeSettings(c *placementv1.ChangeSettingsRequest) (bool,
 	previous := m.Settings.GetPolicy()
 	m.Settings, m.Teams = d.settings(m.Settings), d.sortedTeams()
 	if next := m.Settings.GetPolicy(); !c.AllowOverlap && next != previous {
-		if err := policy.CheckOverlap(previous, next, func(string) bool { return true }); err != nil {
+		if err := policy.CheckOverlap(previous, next); err != nil {
 			return false, ruleErrorf("policy", "is ambiguous: %v", err)
 		}
 	}

@@ -84,7 +84,7 @@ func operationsOf(tb testing.TB, teams int) []operation {
 			return err == nil
 		}},
 		{"check overlap", false, func() bool {
-			return policy.CheckOverlap(nil, s.Policy, func(string) bool { return true }) == nil
+			return policy.CheckOverlap(nil, s.Policy) == nil
 		}},
 		{"remaining superusers", false, func() bool { return policy.RemainingSuperusers(superusers, p, p) == nil }},
 		{"validate quotas", false, func() bool { return quota.Validate(s.Quotas, quota.CapacityV2) == nil }},

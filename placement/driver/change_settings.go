@@ -28,11 +28,7 @@ func (d *Driver) ChangeSettings(
 	if err != nil {
 		return nil, err
 	}
-	r, request := settingsResponse(after), RequestOf(ctx)
-	c := request.ChangeOf(after)
-	if request.ID == 0 && r.Revision > m.Generation { // the newest change is most likely this call's
-		c = after.Changes[len(after.Changes)-1]
-	}
+	r, c := settingsResponse(after), RequestOf(ctx).ChangeOf(after)
 	if c != nil {
 		r.Changed, r.Revision = true, c.Generation
 	}

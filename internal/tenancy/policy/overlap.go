@@ -49,16 +49,16 @@ func (a assignment) String() string {
 }
 
 // CheckOverlap returns an error if a new SAN or claim pattern can match the same value as a pattern of another identity
-// of next. The first match wins, so one of the identities would lose clients to the other. A pattern is new if checked
-// returns true for its identity, and the identity does not have the pattern in previous. Either document may be nil.
+// of next. The first match wins, so one of the identities would lose clients to the other. A pattern is new if its
+// identity does not have the pattern in previous. Either document may be nil.
 //
 // The check cannot detect a credential that matches two identities by different SANs or different claims.
-func CheckOverlap(previous, next *placementv1.Policy, checked func(identity string) bool) error {
+func CheckOverlap(previous, next *placementv1.Policy) error {
 	old := map[assignment]bool{}
 	for _, a := range assignmentsOf(previous) {
 		old[a] = true
 	}
-	isOld := func(a assignment) bool { return old[a] || !checked(a.identity) }
+	isOld := func(a assignment) bool { return old[a] }
 	all := assignmentsOf(next)
 	slices.SortFunc(all, func(a, b assignment) int {
 		return cmp.Or(compareLiterals(a, b), cmp.Compare(a.pattern, b.pattern), cmp.Compare(a.identity, b.identity))

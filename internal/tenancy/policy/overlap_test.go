@@ -26,7 +26,7 @@ func TestCheckOverlap(t *testing.T) {
 			`oidc corp sub "sa:a" of identity a` + tail,
 	} {
 		next := parse(t, a+`identities {name: "b" `+fields+`}`)
-		err := CheckOverlap(parse(t, a), next, func(string) bool { return true })
+		err := CheckOverlap(parse(t, a), next)
 		if (err == nil) != (want == "") || err != nil && err.Error() != want {
 			t.Errorf("%s: got %v, want %q", fields, err, want)
 		}
@@ -76,17 +76,16 @@ func TestCheckOverlapAgreesWithScan(t *testing.T) {
 			previous.Identities = append(previous.Identities, id)
 			next.Identities = append(next.Identities, pick(r, id, randomIdentity(r, id.Name)))
 		}
-		checked := func(identity string) bool { return identity != "0" }
 		want := false
 		for _, a := range assignmentsOf(next) {
-			isNew := checked(a.identity) && !slices.Contains(assignmentsOf(previous), a)
+			isNew := !slices.Contains(assignmentsOf(previous), a)
 			for _, b := range assignmentsOf(next) {
 				both := func(value string) bool { return matches(a.pattern, value) && matches(b.pattern, value) }
 				want = want || isNew && a.identity != b.identity && a.issuer == b.issuer && a.claim == b.claim &&
 					(both(a.literal()) || both(b.literal()))
 			}
 		}
-		if err := CheckOverlap(previous, next, checked); (err != nil) != want {
+		if err := CheckOverlap(previous, next); (err != nil) != want {
 			t.Fatalf("from %v to %v: got %v, want an overlap: %t", previous, next, err, want)
 		}
 		if want {

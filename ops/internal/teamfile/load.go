@@ -161,8 +161,7 @@ func checkTogether(teams []*Team) error {
 	if identities == nil {
 		return nil
 	}
-	return cmp.Or(compile(identities, issuers),
-		policy.CheckOverlap(nil, &placementv1.Policy{Identities: identities}, func(string) bool { return true }))
+	return cmp.Or(compile(identities, issuers), policy.CheckOverlap(nil, &placementv1.Policy{Identities: identities}))
 }
 
 func teamKey(name string) placement.Key { return placement.Key{Kind: placement.KindTeam, Name: name} }
