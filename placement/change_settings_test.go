@@ -537,6 +537,61 @@ func TestHistoryIsBounded(t *testing.T) {
 	}
 }
 
+func TestPrefixAdminCannotDisplaceHistory(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, request(0, identity("a", "a/", "admin"), identity("b", "b/", "admin"), identity("root", "", "admin")))
+	pin := func(actor, prefix string, automatic bool, at time.Duration) Command {
+		e := Request{}.Entry(&placementv1.SetPinRequest{
+			Prefix: prefix, Region: "eu", Automatic: &automatic, Actor: actor,
+		})
+		e.UnixMs = at.Milliseconds()
+		return e
+	}
+	for i := range 200 {
+		must(t, m, pin("a", "a/", i%2 == 0, time.Hour))
+		must(t, m, pin("root", "c/", i%2 == 0, time.Hour))
+	}
+	if res := apply(t, m, pin("a", "a/", false, time.Hour)); res.Rejected != nil {
+		t.Errorf("a request that changes nothing: %v", res.Rejected)
+	}
+	wantRejection(t, m, pin("a", "a/", true, 24*time.Hour), "at most 200 changes")
+	removal := Request{}.Entry(&placementv1.RemovePinRequest{Prefix: "a/", Actor: "a"})
+	if _, err := Preview(m.Map(), removal); err != nil {
+		t.Errorf("a preview cannot know whether the limit still applies: %v", err)
+	}
+	removal.UnixMs = time.Hour.Milliseconds()
+	wantRejection(t, m, removal, "at most 200 changes")
+	must(t, m, pin("b", "b/", true, time.Hour))
+	must(t, m, pin("root", "a/", true, time.Hour))
+	must(t, m, pin("a", "a/", false, 25*time.Hour))
+}
+
+func TestRevocationWhenSettingsAreFull(t *testing.T) {
+	m := testMachine(t)
+	// fill adds settings of decreasing size until not even the smallest fits.
+	fill := func(sized func(name string) setting) (rejection error) {
+		for size, i := 240<<10, 0; size > 8; i++ {
+			rejection = apply(t, m, request(0, sized(fmt.Sprint(i, strings.Repeat("x", size))))).Rejected
+			if rejection != nil {
+				size /= 2
+			}
+		}
+		return rejection
+	}
+	err := fill(func(san string) setting {
+		name, _, _ := strings.Cut(san, "x")
+		return SettingOf(&placementv1.Identity{Name: "id" + name, Certificates: []string{san}})
+	})
+	if !strings.Contains(err.Error(), "settings must have at most 8388608 bytes") {
+		t.Fatalf("the settings are not full: %v", err)
+	}
+	must(t, m, request(0, revokedToken("leaked")))
+	err = fill(func(san string) setting { return Listed(Key{KindRevokedCertificate, san}) })
+	if !strings.Contains(err.Error(), "revoked must have at most 4194304 bytes") {
+		t.Errorf("the deny list is not full: %v", err)
+	}
+}
+
 func machineWithTeams(t testing.TB, teams int) *Machine {
 	m := testMachine(t)
 	var batch []setting

@@ -18,6 +18,36 @@ const (
 	MaxChangesBytes = 1 << 20
 )
 
+// An admin of a prefix may make maxTenantChanges changes within tenantChangeWindow.
+const (
+	maxTenantChanges   = 200
+	tenantChangeWindow = 24 * time.Hour
+)
+
+// checkTenantChanges rejects a change of a pin by an identity that does not administer the cluster and has used up its
+// share of the history. Such an identity could otherwise displace the changes of all other teams within seconds.
+func checkTenantChanges(m *placementv1.Map, e *placementv1.Command) error {
+	actor := cmp.Or(e.GetSetPin().GetActor(), e.GetRemovePin().GetActor())
+	if actor == "" || e.UnixMs == 0 { // a preview has no time
+		return nil
+	}
+	id := find(m.Settings.GetPolicy().GetIdentities(), func(id *placementv1.Identity) bool { return id.Name == actor })
+	if id == nil || isAdmin(id) {
+		return nil
+	}
+	recent := 0
+	for _, c := range m.Changes {
+		if c.Actor == actor && e.UnixMs-c.UnixMs < tenantChangeWindow.Milliseconds() {
+			recent++
+		}
+	}
+	if recent >= maxTenantChanges {
+		return ruleErrorf("actor", "%s may make at most %d changes of pins in %.0f hours: wait, or ask an admin of "+
+			"the cluster", actor, maxTenantChanges, tenantChangeWindow.Hours())
+	}
+	return nil
+}
+
 // Revision returns the generation from which the settings of m have been unchanged.
 func Revision(m *placementv1.Map) uint64 {
 	if n := len(m.GetChanges()); n > 0 {

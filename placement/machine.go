@@ -104,6 +104,9 @@ func change(m *placementv1.Map, c Command, withoutProposer bool) (*placementv1.M
 	if err != nil || !changed {
 		return m, err
 	}
+	if err := checkTenantChanges(m, entryOf(c)); err != nil {
+		return m, err
+	}
 	next.followPins()
 	if !withoutProposer && !slices.Equal(m.Nodes, next.Nodes) {
 		next.updateSurplus(m.Nodes)

@@ -21,6 +21,8 @@ const (
 	MaxSettingsUpdateBytes = MaxCommandBytes - 4<<10
 	// MaxSettingsBytes bounds the encoded settings and teams, so that a map with its history fits in one message.
 	MaxSettingsBytes = 8 << 20
+	// maxRevokedBytes bounds the deny list. It has its own limit, so that no other setting can prevent a revocation.
+	maxRevokedBytes = 4 << 20
 	// MaxStrictOnlyPatterns bounds the strict-only patterns from TeamsVersion.
 	MaxStrictOnlyPatterns   = 8192
 	maxStrictOnlyPatternsV1 = 256
@@ -77,8 +79,8 @@ func validateSettings(m, earlier *placementv1.Map) error {
 	patterns, capacity := MaxStrictOnlyPatterns, quota.CapacityV2
 	if VersionOf(m) < TeamsVersion {
 		patterns, capacity = maxStrictOnlyPatternsV1, quota.CapacityV1
-	} else if size := proto.Size(&placementv1.Map{Settings: s, Teams: m.Teams}); size > MaxSettingsBytes {
-		return ruleErrorf("settings", "must have at most %d bytes with the teams, got %d", MaxSettingsBytes, size)
+	} else if err := checkSettingsSize(m); err != nil {
+		return err
 	}
 	if s.GetStrictOnly() != known.GetStrictOnly() {
 		if err := checkStrictOnly(s.GetStrictOnly().GetPatterns(), patterns); err != nil {
@@ -101,6 +103,23 @@ func validateSettings(m, earlier *placementv1.Map) error {
 		}
 	}
 	return cmp.Or(checkDisplay(s.GetDisplay()), checkBalance(s.GetBalance()))
+}
+
+// checkSettingsSize counts nothing towards MaxSettingsBytes that a revocation changes, not even the settings' version.
+func checkSettingsSize(m *placementv1.Map) error {
+	s, doc := m.Settings, m.Settings.GetPolicy()
+	if size := proto.Size(doc.GetRevoked()); size > maxRevokedBytes {
+		return ruleErrorf("revoked", "must have at most %d bytes, got %d: remove the entries of expired credentials "+
+			"with mortise policy unrevoke", maxRevokedBytes, size)
+	}
+	size := proto.Size(&placementv1.Map{Teams: m.Teams, Settings: &placementv1.Settings{
+		Policy: &placementv1.Policy{Issuers: doc.GetIssuers(), Identities: doc.GetIdentities()},
+		Quotas: s.GetQuotas(), StrictOnly: s.GetStrictOnly(),
+	}})
+	if size > MaxSettingsBytes {
+		return ruleErrorf("settings", "must have at most %d bytes with the teams, got %d", MaxSettingsBytes, size)
+	}
+	return nil
 }
 
 func checkDisplay(d *placementv1.Display) error {
