@@ -27,7 +27,7 @@ type openPages struct {
 func TestOpenPages(t *testing.T) {
 	f := start(t)
 	f.base = f.startIngress(t, f.cluster.HTTP)
-	f.cli(t, "cluster", "rename", "original")
+	f.cli(t, "cluster", "rename", "--yes", "original")
 	f.signIn(t, adminToken)
 	f.open(t, "plan")
 	first, second := f.client(t, "watched-1"), f.client(t, "watched-2")
@@ -48,7 +48,7 @@ func TestOpenPages(t *testing.T) {
 	lock(t, second, "watched/a")
 	lock(t, first, "watched/b")
 	lock(t, first, "watched/c")
-	f.cli(t, "cluster", "rename", "renamed")
+	f.cli(t, "cluster", "rename", "--yes", "renamed")
 	f.cli(t, "quota", "set", "prefix", "ledger/", "--rate", "5432", "--yes")
 	f.applyPolicy(t, "  - {name: newcomer, certificates: [newcomer], grants: [{prefix: new/, verbs: [read]}]}\n")
 	f.cluster.Kill(node)
