@@ -51,7 +51,10 @@ func (c *Cluster) forward(ctx context.Context, method api.Method, req proto.Mess
 	}
 	for _, addr := range c.responsiveFirst() {
 		resp := method.ResponseType().New().Interface()
-		err := explainWrongPort(addr, c.conns.Conn(addr).Invoke(ctx, string(method), req, resp))
+		err := c.conns.Conn(addr).Invoke(ctx, string(method), req, resp)
+		if m, _ := c.maps.get(); m == nil { // with a map, no call depends on the seeds
+			err = explainWrongPort(addr, err)
+		}
 		switch code := status.Code(err); {
 		case err == nil:
 			return resp, nil

@@ -1,8 +1,10 @@
 package upstream
 
 import (
+	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +16,8 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/relay"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 func testConfig(seeds ...string) Config {
@@ -82,6 +86,35 @@ func TestAdminCallsAvoidOtherCluster(t *testing.T) {
 		&placementv1.ClusterStatusRequest{})
 	if r, _ := m.(*placementv1.ClusterStatusResponse); r.GetMap().GetClusterId() != fakenode.ClusterID {
 		t.Errorf("got the status of cluster %q, error %v", r.GetMap().GetClusterId(), err)
+	}
+}
+
+// A node that is frozen or dying fails the handshake, like a port that does not serve gRPC.
+func TestFailedHandshakeDoesNotReplaceAnswerOfNode(t *testing.T) {
+	node, lis := fakenode.Listen(t, fakenode.ClusterID)
+	node.Run(t, lis)
+	_, dying := fakenode.Listen(t, fakenode.ClusterID)
+	t.Cleanup(func() { dying.Close() })
+	go func() {
+		for conn, err := dying.Accept(); err == nil; conn, err = dying.Accept() {
+			_, _ = conn.Read(make([]byte, 1024))
+			conn.Close()
+		}
+	}()
+	c := run(t, testConfig(lis.Addr().String(), dying.Addr().String()))
+	_, err := c.Admin(t.Context(), placementv1.PlacementService_Loads_FullMethodName, &placementv1.LoadsRequest{})
+	if err == nil || strings.Contains(err.Error(), "gateway.seeds") {
+		t.Errorf("got %v, want the error of the running node", err)
+	}
+}
+
+func TestFrozenSeedIsNoWrongPort(t *testing.T) {
+	for _, cause := range []string{"use of closed network connection", "i/o timeout"} {
+		frozen := status.Error(codes.Unavailable,
+			`connection error: desc = "error reading server preface: read tcp 127.0.0.1:2->127.0.0.1:1: `+cause+`"`)
+		if err := explainWrongPort("127.0.0.1:1", frozen); !errors.Is(err, frozen) {
+			t.Errorf("%s: got %v", cause, err)
+		}
 	}
 }
 

@@ -16,9 +16,11 @@ func IsConnectionError(err error) bool { return unavailableWith(err, "connection
 // IsDialError reports whether gRPC failed to establish a TCP connection.
 func IsDialError(err error) bool { return unavailableWith(err, "Error while dialing") }
 
-// IsWrongProtocol reports whether the peer accepted the connection but did not complete an HTTP/2 handshake.
+// IsWrongProtocol reports whether the peer accepted the connection, and then closed it or answered with something other
+// than HTTP/2. A silent peer does not count, because a frozen process is silent too.
 func IsWrongProtocol(err error) bool {
-	return unavailableWith(err, "frame too large") || unavailableWith(err, "server preface")
+	silent := unavailableWith(err, "closed network connection") || unavailableWith(err, "i/o timeout")
+	return unavailableWith(err, "frame too large") || unavailableWith(err, "server preface") && !silent
 }
 
 // IsTLSAlert reports whether the peer rejected the TLS handshake. With TLS 1.3, IsWrongProtocol can be true as well.
