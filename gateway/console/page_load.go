@@ -15,7 +15,7 @@ type loadData struct {
 func (v *visit) load() {
 	usage := func(scope placementv1.QuotaScope) *result[*placementv1.GetUsageResponse] {
 		return fetch[*placementv1.GetUsageResponse](v, placementv1.PlacementService_GetUsage_FullMethodName,
-			&placementv1.GetUsageRequest{Scope: scope, Limit: loadRows})
+			&placementv1.GetUsageRequest{Scope: scope, Limit: loadRows, RejectedFirst: true})
 	}
 	d := loadData{
 		Loads:    v.fetchLoads(loadRows),

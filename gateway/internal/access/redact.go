@@ -125,6 +125,8 @@ func (c call) getUsage(ctx context.Context) (proto.Message, error) {
 			own := byPrefix && c.identity.Allows(view, u.Subject) || !byPrefix && u.Subject == c.identity.Name
 			if own && len(out.Usage) < limit {
 				out.Usage = append(out.Usage, u)
+			} else if own {
+				out.Omitted++
 			}
 		}
 		return out

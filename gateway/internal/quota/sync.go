@@ -110,7 +110,7 @@ func (e *Enforcer) Usage(ctx context.Context, q *placementv1.GetUsageRequest) (*
 	e.mu.Lock()
 	table := e.meter.Table()
 	e.mu.Unlock()
-	rows := table.Busiest(q, ledgers)
-	quota.AddCounts(rows, e.broadcast(ctx, quota.CountsQuery(q.Scope, rows)))
-	return &placementv1.GetUsageResponse{Usage: rows}, nil
+	r := table.Busiest(q, ledgers)
+	quota.AddCounts(r.Usage, e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage)))
+	return r, nil
 }

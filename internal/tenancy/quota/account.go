@@ -29,6 +29,8 @@ type account struct {
 	offered, admitted uint64
 	// upkeep limits the requests of that kind, so that they never use up the rate of acquires.
 	upkeep Bucket
+	// reads limits the reads at this gateway, so that a client whose acquires are rejected can still see its locks.
+	reads Bucket
 
 	sessions meterSessions
 	reserved int64 // sessions that are being opened
@@ -39,6 +41,17 @@ type account struct {
 
 func (a *account) charge(now time.Duration, b *Bucket) {
 	b.add(now, time.Duration(float64(a.limits.Pace().Cost)*a.weight))
+}
+
+// minReadRate allows for a few open pages of the console, whatever the rate of the quota.
+const minReadRate = 20
+
+func (a *account) readLimits() Limits {
+	l := a.limits
+	if l.Rate > 0 {
+		l.Rate, l.Burst = max(l.Rate, minReadRate), max(l.Burst, minReadRate)
+	}
+	return l
 }
 
 // estimate returns the current counts. A client can fake releases, so local changes cannot bring an excess back under
@@ -69,10 +82,14 @@ func (a *account) reached(r *Request) Resource {
 
 // check returns the rejection of r, or nil. It charges nothing.
 func (a *account) check(now time.Duration, r *Request) *lockv1.Failure {
-	b := &a.upkeep
+	b, limits := &a.bucket, a.limits
 	a.used = true
-	if r.Kind != Upkeep {
-		b = &a.bucket
+	switch r.Kind {
+	case Upkeep:
+		b = &a.upkeep
+	case Read:
+		b, limits = &a.reads, a.readLimits()
+	default:
 		a.offered++
 	}
 	if f := CheckDurations(a.subject, a.limits, r.TTL, r.MinHold); f != nil {
@@ -81,20 +98,23 @@ func (a *account) check(now time.Duration, r *Request) *lockv1.Failure {
 	if resource := a.reached(r); resource != "" {
 		return Exceeded(a.subject, a.limits, resource, 0)
 	}
-	if retryAfter := b.check(now, a.limits.Pace()); retryAfter > 0 {
-		return Exceeded(a.subject, a.limits, Rate, retryAfter)
+	if retryAfter := b.check(now, limits.Pace()); retryAfter > 0 {
+		return Exceeded(a.subject, limits, Rate, retryAfter)
 	}
 	return nil
 }
 
 func (a *account) admit(now time.Duration, r *Request) {
 	a.recent = a.recent.plus(r.Adds)
-	if r.Kind == Upkeep {
+	switch r.Kind {
+	case Upkeep:
 		a.charge(now, &a.upkeep)
-		return
+	case Read:
+		a.reads.add(now, a.readLimits().Pace().Cost)
+	default:
+		a.charge(now, &a.bucket)
+		a.admitted++
 	}
-	a.charge(now, &a.bucket)
-	a.admitted++
 }
 
 // needsSync reports whether the ledgers or the shards have state that concerns the account, or should get some.

@@ -24,7 +24,8 @@ type Kind uint8
 const (
 	// Operation is an acquire.
 	Operation Kind = iota
-	// Read is charged only to the client. A prefix's readers may be other tenants, who must not use up its rate.
+	// Read is charged only to the client, and apart from its acquires. A prefix's readers may be other tenants, who
+	// must not use up its rate.
 	Read
 	// Open opens a session.
 	Open
@@ -79,7 +80,7 @@ func (m *Meter) SetTable(t *Table) {
 	maps.DeleteFunc(m.accounts, func(s Subject, a *account) bool {
 		l := t.Limits(s)
 		if l.Rate != a.limits.Rate {
-			a.bucket, a.upkeep, a.admitted = Bucket{}, Bucket{}, 0
+			a.bucket, a.upkeep, a.reads, a.admitted = Bucket{}, Bucket{}, Bucket{}, 0
 		}
 		if l.Sessions == 0 {
 			m.sessions -= len(a.sessions.seen.byDigest)
@@ -212,7 +213,7 @@ func (m *Meter) Report(now time.Duration) []*nodev1.SyncUsageRequest {
 	for s, a := range m.accounts {
 		a.sessions.sweep(now, &m.sessions)
 		if !a.needsSync(now) {
-			if a.upkeep.backlog(now) == 0 {
+			if a.upkeep.backlog(now) == 0 && a.reads.backlog(now) == 0 {
 				delete(m.accounts, s)
 			}
 			continue

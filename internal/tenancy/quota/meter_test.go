@@ -67,7 +67,8 @@ func (c *cluster) admit(gateway int, r Request) string {
 
 func (c *cluster) busiest(scope Scope) []*placementv1.Usage {
 	r := c.ledger.Sync(c.now, &nodev1.SyncUsageRequest{WantTraffic: true})
-	return c.meters[0].Table().Busiest(&placementv1.GetUsageRequest{Scope: scope}, []*nodev1.SyncUsageResponse{r})
+	q := &placementv1.GetUsageRequest{Scope: scope}
+	return c.meters[0].Table().Busiest(q, []*nodev1.SyncUsageResponse{r}).Usage
 }
 
 // One client offers 50 times its limit for a minute. Another stays just below the same limit.
@@ -248,5 +249,48 @@ func BenchmarkAdmit(b *testing.B) {
 				c.admit(0, Request{Client: "payouts-worker-17", Name: "invoice/INV-55102"})
 			}
 		})
+	}
+}
+
+func TestReadsHaveTheirOwnRate(t *testing.T) {
+	c := newCluster(t, 1, "CLIENT slow rate:1", "CLIENT fast rate:100")
+	for client, want := range map[string]int{"slow": 20, "fast": 100} {
+		for c.admit(0, Request{Client: client}) == "" {
+		}
+		reads := 0
+		for reads <= want && c.admit(0, Request{Client: client, Kind: Read}) == "" {
+			reads++
+		}
+		if reads != want {
+			t.Errorf("%s: %d reads at once while its acquires are rejected, want %d", client, reads, want)
+		}
+	}
+	c.run(time.Minute, func() { c.admit(0, Request{Client: "slow", Kind: Read}) })
+	if limit := c.admit(0, Request{Client: "slow"}); limit != "" {
+		t.Errorf("an acquire after a flood of reads exceeds %s", limit)
+	}
+}
+
+func TestUsageListsQuietRejectedSubject(t *testing.T) {
+	const busy = 100
+	c := newCluster(t, 1, "CLIENT quiet max_ttl_ms:5000")
+	c.run(5*time.Second, func() {
+		n := int(c.now/time.Millisecond) % busy
+		c.admit(0, Request{Client: fmt.Sprint("busy", n), Name: fmt.Sprint("busy", n, "/a")})
+		if c.now%time.Second == 0 {
+			c.admit(0, Request{Client: "quiet", Name: "quiet/a", TTL: time.Minute})
+		}
+	})
+	ledgers := []*nodev1.SyncUsageResponse{c.ledger.Sync(c.now, &nodev1.SyncUsageRequest{WantTraffic: true})}
+	for scope, want := range map[Scope]string{Client: "quiet", Prefix: "quiet/"} {
+		q := &placementv1.GetUsageRequest{Scope: scope, Limit: 10, RejectedFirst: true}
+		r := c.meters[0].Table().Busiest(q, ledgers)
+		if len(r.Usage) != 10 || r.Usage[0].Subject != want || r.Usage[0].RejectedRate == 0 || r.Omitted < 50 {
+			t.Errorf("rejected first: %v", r)
+		}
+		q.RejectedFirst = false
+		if first := c.meters[0].Table().Busiest(q, ledgers).Usage[0]; first.Subject == want {
+			t.Errorf("the busiest is %v", first)
+		}
 	}
 }

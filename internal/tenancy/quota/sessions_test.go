@@ -27,7 +27,7 @@ func (c *cluster) open(gateway int, s Session) bool {
 // expectSessions checks the count of client c in the usage report.
 func (c *cluster) expectSessions(t *testing.T, when string, want uint64) {
 	t.Helper()
-	rows := c.meters[0].Table().Busiest(&placementv1.GetUsageRequest{Scope: Client, Subject: "c"}, nil)
+	rows := c.meters[0].Table().Busiest(&placementv1.GetUsageRequest{Scope: Client, Subject: "c"}, nil).Usage
 	AddCounts(rows, []*nodev1.SyncUsageResponse{c.ledger.Sync(c.now, CountsQuery(Client, rows))})
 	if got := rows[0].GetSessions(); got != want {
 		t.Errorf("%s: %d sessions, want %d", when, got, want)

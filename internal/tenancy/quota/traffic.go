@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"slices"
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -39,22 +40,31 @@ func (c *trafficCounter) take(scope Scope) []*nodev1.Traffic {
 	return busiest(scope, c.offered, c.rejected, gatewayReported)
 }
 
-// busiest returns the n most frequent subjects with their guaranteed counts. Upper bounds would accumulate errors from
-// gateway to ledger, and could blame an innocent client.
+// busiest returns the n most frequent and the n most rejected subjects, with their guaranteed counts. Upper bounds
+// would accumulate errors from gateway to ledger, and could blame an innocent client.
 func busiest(scope Scope, offered, rejected *sketch.Sketch, n int) []*nodev1.Traffic {
-	rejections := map[string]uint64{}
-	for _, it := range rejected.Top(ledgerTracked) {
-		rejections[it.Name] = it.Count - it.Error
-	}
+	offers, rejections := guaranteedCounts(offered), guaranteedCounts(rejected)
 	var top []*nodev1.Traffic
-	for _, it := range offered.Top(n) {
-		top = append(top, &nodev1.Traffic{
-			Subject:  Subject{scope, it.Name}.Encode(),
-			Offered:  max(it.Count-it.Error, rejections[it.Name]),
-			Rejected: rejections[it.Name],
-		})
+	listed := map[string]bool{}
+	for _, it := range slices.Concat(offered.Top(n), rejected.Top(n)) {
+		if !listed[it.Name] {
+			listed[it.Name] = true
+			top = append(top, &nodev1.Traffic{
+				Subject:  Subject{scope, it.Name}.Encode(),
+				Offered:  max(offers[it.Name], rejections[it.Name]),
+				Rejected: rejections[it.Name],
+			})
+		}
 	}
 	return top
+}
+
+func guaranteedCounts(s *sketch.Sketch) map[string]uint64 {
+	counts := map[string]uint64{}
+	for _, it := range s.Top(ledgerTracked) {
+		counts[it.Name] = it.Count - it.Error
+	}
+	return counts
 }
 
 // Encode returns the subject's wire form.

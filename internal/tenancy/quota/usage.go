@@ -13,9 +13,11 @@ import (
 // The default and maximum number of rows of a usage report.
 const defaultRows, maxRows = 20, 1000
 
-// Busiest returns the rows of a usage report from the ledgers' responses to a query with WantTraffic. The rows lack
-// counts; see CountsQuery.
-func (t *Table) Busiest(q *placementv1.GetUsageRequest, ledgers []*nodev1.SyncUsageResponse) []*placementv1.Usage {
+// Busiest returns a usage report from the ledgers' responses to a query with WantTraffic. Its rows lack counts; see
+// CountsQuery.
+func (t *Table) Busiest(
+	q *placementv1.GetUsageRequest, ledgers []*nodev1.SyncUsageResponse,
+) *placementv1.GetUsageResponse {
 	rows := map[string]*placementv1.Usage{}
 	row := func(s Subject) *placementv1.Usage {
 		l := t.Limits(s)
@@ -49,9 +51,13 @@ func (t *Table) Busiest(q *placementv1.GetUsageRequest, ledgers []*nodev1.SyncUs
 		}
 	}
 	sorted := slices.SortedFunc(maps.Values(rows), func(a, b *placementv1.Usage) int {
+		if q.RejectedFirst && a.RejectedRate != b.RejectedRate {
+			return cmp.Compare(b.RejectedRate, a.RejectedRate)
+		}
 		return cmp.Or(cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Subject, b.Subject))
 	})
-	return sorted[:min(len(sorted), int(cmp.Or(q.Limit, defaultRows)), maxRows)]
+	n := min(len(sorted), int(cmp.Or(q.Limit, defaultRows)), maxRows)
+	return &placementv1.GetUsageResponse{Usage: sorted[:n], Omitted: uint32(len(sorted) - n)}
 }
 
 // CountsQuery returns the query whose responses AddCounts needs.

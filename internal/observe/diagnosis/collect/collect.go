@@ -86,7 +86,9 @@ func Complete(ctx context.Context, invoke Invoke, st *placementv1.ClusterStatusR
 	read("quotas", func() bool {
 		s.Clients, _ = call[*placementv1.GetUsageResponse](ctx, invoke,
 			placementv1.PlacementService_GetUsage_FullMethodName,
-			&placementv1.GetUsageRequest{Scope: placementv1.QuotaScope_QUOTA_SCOPE_CLIENT, Limit: topRows})
+			&placementv1.GetUsageRequest{
+				Scope: placementv1.QuotaScope_QUOTA_SCOPE_CLIENT, Limit: topRows, RejectedFirst: true,
+			})
 		return s.Clients != nil
 	})
 	if st.Health.Waits > 1 { // the search scans every lock table, and a cycle of two sessions needs two waits

@@ -48,8 +48,9 @@ func newQuotaUsage(a app) *cobra.Command {
 		Use:   "usage [client|prefix [NAME]]",
 		Short: "Compare the usage of clients and prefixes with their quotas",
 		Long: cli.Example("mortise quota usage client payouts-worker-17") +
-			`Lists the clients and prefixes that have a quota, busiest first. An idle client
-that only a wildcard matches is listed if it is at a limit or NAME selects it.
+			`Lists the clients and prefixes that have a quota: first those with rejections,
+then the busiest. An idle client that only a wildcard matches is listed if it is
+at a limit or NAME selects it.
 'mortise hot names' shows the rejections of each lock.
 ` + usageHelp + cli.ExitCodes(69),
 	}
@@ -65,20 +66,32 @@ that only a wildcard matches is listed if it is at a limit or NAME selects it.
 			scopes, subject = []quota.Scope{scope}, strings.Join(args[1:], "")
 		}
 		var rows []usageRow
+		var omitted uint32
 		t := cli.NewTable("SCOPE NAME " + usageColumns)
 		for _, scope := range scopes {
-			r, err := a.Driver.GetUsage(ctx,
-				&placementv1.GetUsageRequest{Scope: scope, Limit: *limit, WithQuota: subject == "", Subject: subject})
+			r, err := a.Driver.GetUsage(ctx, &placementv1.GetUsageRequest{
+				Scope: scope, Limit: *limit, WithQuota: subject == "", Subject: subject, RejectedFirst: true,
+			})
 			if err != nil {
 				return err
 			}
+			omitted += r.Omitted
 			for _, u := range r.Usage {
 				rows = append(rows, usageRow{scope, u})
 				t.Add(append([]any{scope}, usageRow{scope, u}.cells()...)...)
 			}
 		}
-		return a.Print(cli.Object{"usage": rows}, t)
+		return a.printUsage(cli.Object{"usage": rows}, t, omitted)
 	})
+}
+
+// printUsage prints a usage report, and says so if --limit has cut it.
+func (a app) printUsage(v cli.Object, t *cli.Table, omitted uint32) error {
+	if omitted == 0 {
+		return a.Print(v, t)
+	}
+	v["omitted"] = omitted
+	return a.Print(v, t, fmt.Sprintf("Not shown: at least %d more; raise --limit.", omitted))
 }
 
 func newHotClients(a app) *cobra.Command {
@@ -116,6 +129,6 @@ func (a app) hotUsage(scope quota.Scope, column string, c *cobra.Command) *cobra
 		for _, u := range r.Usage {
 			t.Add(usageRow{scope, u}.cells()...)
 		}
-		return a.Print(cli.Object{c.Name(): r.Usage}, t)
+		return a.printUsage(cli.Object{c.Name(): r.Usage}, t, r.Omitted)
 	})
 }

@@ -252,7 +252,9 @@ type GetUsageRequest struct {
 	// Report only subjects that have a quota, including idle ones that a quota names.
 	WithQuota bool `protobuf:"varint,3,opt,name=with_quota,json=withQuota,proto3" json:"with_quota,omitempty"`
 	// If set, report only this client or prefix.
-	Subject       string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
+	Subject string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
+	// Order by the rate of rejections first, so that busier subjects cannot displace a rejected subject.
+	RejectedFirst bool `protobuf:"varint,5,opt,name=rejected_first,json=rejectedFirst,proto3" json:"rejected_first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -315,10 +317,20 @@ func (x *GetUsageRequest) GetSubject() string {
 	return ""
 }
 
+func (x *GetUsageRequest) GetRejectedFirst() bool {
+	if x != nil {
+		return x.RejectedFirst
+	}
+	return false
+}
+
 type GetUsageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Busiest first.
-	Usage         []*Usage `protobuf:"bytes,1,rep,name=usage,proto3" json:"usage,omitempty"`
+	// Busiest first, unless the request has rejected_first.
+	Usage []*Usage `protobuf:"bytes,1,rep,name=usage,proto3" json:"usage,omitempty"`
+	// The number of subjects beyond the limit. It is a lower bound, because gateways report only their busiest and their
+	// most rejected subjects.
+	Omitted       uint32 `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -358,6 +370,13 @@ func (x *GetUsageResponse) GetUsage() []*Usage {
 		return x.Usage
 	}
 	return nil
+}
+
+func (x *GetUsageResponse) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
 }
 
 // Usage is the cluster-wide consumption of one client or prefix.
@@ -481,15 +500,17 @@ const file_mortise_placement_v1_quota_proto_rawDesc = "" +
 	"\n" +
 	"\b_waitersB\r\n" +
 	"\v_max_ttl_msB\x12\n" +
-	"\x10_max_min_hold_ms\"\x98\x01\n" +
+	"\x10_max_min_hold_ms\"\xbf\x01\n" +
 	"\x0fGetUsageRequest\x126\n" +
 	"\x05scope\x18\x01 \x01(\x0e2 .mortise.placement.v1.QuotaScopeR\x05scope\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x1d\n" +
 	"\n" +
 	"with_quota\x18\x03 \x01(\bR\twithQuota\x12\x18\n" +
-	"\asubject\x18\x04 \x01(\tR\asubject\"E\n" +
+	"\asubject\x18\x04 \x01(\tR\asubject\x12%\n" +
+	"\x0erejected_first\x18\x05 \x01(\bR\rrejectedFirst\"_\n" +
 	"\x10GetUsageResponse\x121\n" +
-	"\x05usage\x18\x01 \x03(\v2\x1b.mortise.placement.v1.UsageR\x05usage\"\x8b\x02\n" +
+	"\x05usage\x18\x01 \x03(\v2\x1b.mortise.placement.v1.UsageR\x05usage\x12\x18\n" +
+	"\aomitted\x18\x02 \x01(\rR\aomitted\"\x8b\x02\n" +
 	"\x05Usage\x12\x18\n" +
 	"\asubject\x18\x01 \x01(\tR\asubject\x12\x12\n" +
 	"\x04rate\x18\x02 \x01(\x01R\x04rate\x12#\n" +
