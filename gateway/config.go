@@ -53,6 +53,8 @@ type Config struct {
 	// Superusers are the certificate SANs and token hashes that have all permissions regardless of the access policy.
 	// If there are any, a cluster without a policy denies all other clients.
 	Superusers []string
+	// IssuerTokenFile, if set, has a JWT with which the gateway fetches the signing keys of that JWT's issuer.
+	IssuerTokenFile string
 	// NodeTLS secures the connections to nodes; nil means plaintext.
 	NodeTLS *tls.Config
 	// OnNodeTLS, if set, observes those connections.

@@ -152,7 +152,8 @@ func (g *Gateway) nodeOptions() rpc.NodeOptions {
 func (g *Gateway) newService() (err error) {
 	cfg := &g.cfg
 	g.guard, err = access.New(access.Config{
-		Superusers: cfg.Superusers, WhyNoMap: g.cluster.WhyNoMap, Logger: cfg.Logger, Registry: cfg.Registry,
+		Superusers: cfg.Superusers, IssuerTokenFile: cfg.IssuerTokenFile, WhyNoMap: g.cluster.WhyNoMap,
+		Logger: cfg.Logger, Registry: cfg.Registry,
 	})
 	if err != nil {
 		return err

@@ -59,14 +59,14 @@ func (g *Gateway) listen() (err error) {
 func (g *Gateway) newServers() {
 	cfg := &g.cfg
 	g.server = grpcapi.NewServer(grpcapi.Config{
-		Service: g.service, Authenticate: g.guard.Authenticate, ClusterID: g.cluster.ID,
+		Service: g.service, Authenticate: g.service.Authenticate, ClusterID: g.cluster.ID,
 	}, connlimit.ClientOptions(cfg.TLS)...)
 	healthpb.RegisterHealthServer(g.server, g.health)
 	reflection.Register(g.server)
 
 	g.metrics = newMetricsHandler(cfg, g.guard)
 	g.handler = httpjson.New(httpjson.Config{
-		Service: g.service, Authenticate: g.guard.Authenticate, ClusterID: g.cluster.ID, Registry: cfg.Registry,
+		Service: g.service, Authenticate: g.service.Authenticate, ClusterID: g.cluster.ID, Registry: cfg.Registry,
 		Console: console.New(console.Config{
 			Service: g.service, Identify: g.guard.Identify, Unready: g.Unready, ClusterKeys: cfg.ClusterKeys,
 			Logger: cfg.Logger, ClusterName: func() string { return placement.ClusterName(g.cluster.Map()) },

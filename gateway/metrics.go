@@ -37,10 +37,11 @@ func (h metricsHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (g *Gateway) Metrics() http.Handler { return g.metrics }
 
 // NodeMetrics is like Gateway.Metrics for a node without a gateway, which must pass each of its policies to setPolicy.
-// It uses only the fields Superusers, Logger, Registry and Monitor of cfg, and requires the last three.
+// It uses only the fields Superusers, IssuerTokenFile, Logger, Registry and Monitor of cfg, and requires the last
+// three.
 func NodeMetrics(cfg Config) (_ http.Handler, setPolicy func(*placementv1.Policy), _ error) {
 	guard, err := access.New(access.Config{
-		Superusers: cfg.Superusers, Logger: cfg.Logger,
+		Superusers: cfg.Superusers, IssuerTokenFile: cfg.IssuerTokenFile, Logger: cfg.Logger,
 		Registry: prometheus.NewRegistry(), // the node exports no metrics of a gateway
 	})
 	if err != nil {

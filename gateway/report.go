@@ -62,6 +62,7 @@ func (g *Gateway) status() *placementv1.GatewayStatus {
 		Streams: uint64(state.Streams), Sessions: uint64(state.sessions), SessionLimit: uint64(state.sessionLimit),
 	}
 	s.Failures, s.FailedRequests = g.service.Failures()
+	s.ExpiringCredentials = g.guard.ExpiringCredentials()
 	s.Host, _ = os.Hostname() // only distinguishes gateways with the same configuration
 	s.Name = cmp.Or(s.Name, s.Host, s.Address)
 	if !s.Embedded {

@@ -33,7 +33,8 @@ publish)
   debian=()
   ;;
 deploy)
-  packages=($(missing "$helm" docker-compose:docker-compose))
+  packages=($(missing "$helm" docker-compose:docker-compose etcd:etcd kubectl:kubernetes-client \
+    kube-apiserver:kubernetes-server=1.34))
   debian=($(missing systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux))
   ;;
 kube)

@@ -18,11 +18,13 @@ import (
 // settingsWait bounds the wait for the first placement map, or for a newer one that has been committed.
 const settingsWait = 2 * time.Second
 
-// Config configures a Guard. All fields except Superusers are required.
+// Config configures a Guard. All fields except Superusers and IssuerTokenFile are required.
 type Config struct {
 	// Superusers are certificate SANs and token hashes that have all verbs unless the policy revokes them. If there
 	// are any, access control is on even without a policy.
 	Superusers []string
+	// IssuerTokenFile is jwtauth.Verifier.TokenFile.
+	IssuerTokenFile string
 	// WhyNoMap returns the error that keeps the gateway from fetching a placement map, or nil.
 	WhyNoMap func(context.Context) error
 	// Logger receives audit records regardless of its level.
@@ -35,12 +37,14 @@ type Guard struct {
 	cfg     Config
 	audit   *auditor
 	current atomic.Pointer[snapshot]
+	uses    credentialUses
 }
 
 // New returns a Guard, which fails closed until the first call of Update (A1). It returns an error if a superuser is
 // malformed.
 func New(cfg Config) (*Guard, error) {
 	first := &policyState{policy: new(policy.Policy), enforced: len(cfg.Superusers) > 0}
+	first.issuers.TokenFile = cfg.IssuerTokenFile
 	first.replaced, first.replace = context.WithCancel(context.Background())
 	var err error
 	first.superusers, err = policy.Superusers(cfg.Superusers)
@@ -48,6 +52,8 @@ func New(cfg Config) (*Guard, error) {
 		return nil, err
 	}
 	g := &Guard{cfg: cfg, audit: newAuditor(cfg.Logger, cfg.Registry)}
+	g.uses.uses = map[expiry]credentialUse{}
+	first.uses = &g.uses
 	g.current.Store(first.advance(nil))
 	return g, nil
 }
@@ -66,6 +72,7 @@ func (g *Guard) Update(settings *placementv1.Settings) {
 		g.cfg.Logger.Error("the access policy is invalid; only superusers have access", "err", err)
 	}
 	g.current.Store(next)
+	g.uses.forgetCalls()
 	old.replace()
 	g.cfg.Logger.Info("access policy loaded", "access_control", next.enforced,
 		"identities", len(next.policy.Identities()), "settings_version", settings.GetVersion())

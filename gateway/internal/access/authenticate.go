@@ -38,6 +38,8 @@ type principal struct {
 	recheckAt time.Time
 	// jwtExpiry is zero for other credentials.
 	jwtExpiry time.Time
+	// expiry is also set if the credential of an identity has expired.
+	expiry expiry
 }
 
 // unrestricted is the identity of all callers without access control. Its name is empty.
@@ -82,9 +84,14 @@ func (s *snapshot) authenticateCertificate(cert *x509.Certificate) (principal, e
 		san = superuserSAN
 	}
 	p := principal{credential: "certificate " + san, recheckAt: cert.NotAfter}
-	switch revoked := s.policy.Revoked(); {
-	case revoked.Key(cert) || revoked.Names(sans):
+	if revoked := s.policy.Revoked(); revoked.Key(cert) || revoked.Names(sans) {
 		return p, errRevoked("client certificate")
+	}
+	if id != nil {
+		p.expiry = certificateExpiry(id.Name, p.credential, cert)
+		s.uses.presented(p.expiry)
+	}
+	switch {
 	case !time.Now().Before(cert.NotAfter): // a connection can outlive the certificate of its handshake
 		return p, unauthenticated(reason.CredentialExpired,
 			"the client certificate has expired; reconnect with a new one")
@@ -137,7 +144,7 @@ func (s *snapshot) authenticateBearer(ctx context.Context, header string) (princ
 func (s *snapshot) authenticateToken(ctx context.Context, token string) (principal, error) {
 	hash := policy.HashToken(token)
 	if s.policy.Revoked().Token(hash) {
-		return principal{credential: "token " + hash.Abbreviated()}, errRevoked("bearer token")
+		return principal{credential: describeToken(hash)}, errRevoked("bearer token")
 	}
 	id, expires := s.policy.ByToken(hash)
 	superuser, _ := s.superusers.ByToken(hash)
@@ -151,13 +158,17 @@ func (s *snapshot) authenticateToken(ctx context.Context, token string) (princip
 		// The hash is not logged: the token may be a password for something else.
 		return principal{}, unauthenticated(reason.CredentialInvalid, "the bearer token is not in the policy")
 	}
-	p := principal{credential: "token " + hash.Abbreviated(), recheckAt: expires}
+	p := principal{credential: describeToken(hash), recheckAt: expires}
+	p.expiry = tokenExpiry(id.Name, p.credential, expires)
+	s.uses.presented(p.expiry)
 	if !expires.IsZero() && !time.Now().Before(expires) {
 		return p, unauthenticated(reason.CredentialExpired, "the bearer token has expired")
 	}
 	p.identity = id
 	return p, nil
 }
+
+func describeToken(hash policy.Hash) string { return "token " + hash.Abbreviated() }
 
 func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.Hash) (principal, error) {
 	s.mu.Lock()
@@ -175,9 +186,9 @@ func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.
 	case denial != nil:
 		return p, denial
 	case errors.Is(err, jwtauth.ErrUnavailable):
-		// Only the audit log gets the cause, which describes the server's network.
+		// Only the audit log gets the whole error, which describes the server's network.
 		return principal{credential: "oidc: " + err.Error()},
-			failure(codes.Unavailable, reason.IssuerUnavailable, jwtauth.ErrUnavailable.Error()).Err()
+			failure(codes.Unavailable, reason.IssuerUnavailable, jwtauth.Explain(err)).Err()
 	case errors.Is(err, connlimit.ErrBusy):
 		return principal{}, failure(codes.Unavailable, reason.Overloaded, err.Error()).Err()
 	case err != nil && errors.Is(err, ctx.Err()):

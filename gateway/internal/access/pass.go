@@ -32,7 +32,7 @@ type Pass struct {
 	untilExpiry bool
 
 	mu         sync.Mutex
-	unschedule func() // cancels the next check of Watch; nil if none was scheduled
+	unschedule func() // cancels the next check of Watch; nil if none is scheduled
 }
 
 // authentication is a principal, and the policy under which its credential was verified.
@@ -177,9 +177,12 @@ func (p *Pass) schedule() {
 			p.schedule()
 		}
 	})
+	p.guard.uses.addStreams(a.expiry, 1)
 	p.unschedule = func() {
 		stop()
 		stopTimer()
+		p.guard.uses.addStreams(a.expiry, -1)
+		p.unschedule = nil
 	}
 }
 

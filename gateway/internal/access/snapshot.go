@@ -27,6 +27,8 @@ type policyState struct {
 	policy     *policy.Policy // empty if the settings have none, or an invalid one
 	superusers *policy.Policy
 	issuers    jwtauth.Verifier
+	lastTokens []expiry
+	uses       *credentialUses // the Guard's
 	// replaced ends when another policy has been installed.
 	replaced context.Context
 	replace  context.CancelFunc
@@ -68,7 +70,7 @@ func (s *snapshot) successor(settings *placementv1.Settings, hasSuperusers bool)
 	doc := settings.GetPolicy()
 	next := &policyState{
 		known: true, enforced: doc != nil || hasSuperusers, policy: new(policy.Policy),
-		superusers: s.superusers, limiters: map[string]*rate.Limiter{},
+		superusers: s.superusers, issuers: s.issuers.With(nil), uses: s.uses, limiters: map[string]*rate.Limiter{},
 	}
 	next.replaced, next.replace = context.WithCancel(context.Background())
 	if doc == nil {
@@ -77,6 +79,7 @@ func (s *snapshot) successor(settings *placementv1.Settings, hasSuperusers bool)
 	compiled, err := policy.Compile(doc)
 	if err == nil {
 		next.policy, next.issuers = compiled, s.issuers.With(doc.Issuers)
+		next.lastTokens = lastTokens(compiled, s.superusers)
 	}
 	return next.advance(settings), err
 }

@@ -47,15 +47,19 @@ var otherUses = []string{"refresh", "offline", "logout"}
 const maxClockSkew = 30 * time.Second
 
 // Verifier verifies the tokens of a fixed set of issuers. It is safe for concurrent use. The zero value has no issuers.
-type Verifier struct{ byURL map[string]*keyCache }
+type Verifier struct {
+	// TokenFile, if set, has the gateway's own JWT, for an issuer that refuses anonymous requests for its keys.
+	TokenFile string
+	byURL     map[string]*keyCache
+}
 
 // With returns a Verifier for the given issuers, which keeps v's cached keys for those with the same URL.
 func (v Verifier) With(issuers []*placementv1.Issuer) Verifier {
-	next := Verifier{map[string]*keyCache{}}
+	next := Verifier{v.TokenFile, map[string]*keyCache{}}
 	for _, issuer := range issuers {
 		keys := v.byURL[issuer.Url]
 		if keys == nil || !proto.Equal(keys.issuer, issuer) {
-			keys = newKeyCache(issuer, keys)
+			keys = newKeyCache(issuer, v.TokenFile, keys)
 		}
 		next.byURL[issuer.Url] = keys
 	}
@@ -75,7 +79,8 @@ type Token struct {
 // which must not block. Verify may wait for the issuer's keys, and for its turn at [connlimit.Verify]. The turn
 // includes accept, so a valid token that the caller rejects is limited like a forged token.
 //
-// Errors quote neither the token nor the policy, except that the text which follows ErrUnavailable may contain URLs.
+// Errors quote neither the token nor the policy, except that the text which follows ErrUnavailable may contain URLs
+// and paths; see Explain.
 func (v Verifier) Verify(ctx context.Context, raw string, accept func(Token) error) error {
 	var claims jwt.Claims // unverified until the signature is checked
 	parsed, err := jwt.ParseSigned(raw, algorithms)

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -38,6 +39,8 @@ const (
 type keyCache struct {
 	issuer *placementv1.Issuer
 	client *http.Client
+	// tokenFile is Verifier.TokenFile.
+	tokenFile string
 
 	mu        sync.Mutex
 	keys      []jose.JSONWebKey
@@ -49,13 +52,13 @@ type keyCache struct {
 
 // newKeyCache returns a cache that starts with the keys of previous, which may be nil. They count as stale, but stay
 // usable while the issuer is down.
-func newKeyCache(issuer *placementv1.Issuer, previous *keyCache) *keyCache {
+func newKeyCache(issuer *placementv1.Issuer, tokenFile string, previous *keyCache) *keyCache {
 	t := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
 	if issuer.Ca != "" {
 		t.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
 		t.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(issuer.Ca)) // validated with the policy
 	}
-	c := &keyCache{issuer: issuer, client: &http.Client{Transport: guardedTransport{t}}}
+	c := &keyCache{issuer: issuer, client: &http.Client{Transport: guardedTransport{t}}, tokenFile: tokenFile}
 	if previous != nil {
 		previous.mu.Lock()
 		defer previous.mu.Unlock()
@@ -120,9 +123,31 @@ func (c *keyCache) refresh() {
 	c.fetching = nil
 }
 
-// fetch discovers and reads the issuer's key set.
+// fetch presents the gateway's token only after a refusal. Managed Kubernetes services publish their keys in object
+// stores, which need no token and may reject it.
 func (c *keyCache) fetch(ctx context.Context) ([]jose.JSONWebKey, error) {
-	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, c.client), c.issuer.Url)
+	keys, refusal := c.fetchWith(ctx, "")
+	if !isRefusal(refusal) {
+		return keys, refusal
+	}
+	token, err := readOwnToken(c.tokenFile, c.issuer.Url)
+	if err != nil {
+		return nil, fmt.Errorf("%w; %w", refusal, err)
+	}
+	keys, err = c.fetchWith(ctx, token)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errWithOwnToken, err)
+	}
+	return keys, nil
+}
+
+// fetchWith discovers and reads the issuer's key set, anonymously if token is empty.
+func (c *keyCache) fetchWith(ctx context.Context, token string) ([]jose.JSONWebKey, error) {
+	client := c.client
+	if token != "" {
+		client = &http.Client{Transport: tokenTransport{c.client.Transport, c.issuer.Url, token}}
+	}
+	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, client), c.issuer.Url)
 	if err != nil {
 		return nil, err
 	}
@@ -132,11 +157,14 @@ func (c *keyCache) fetch(ctx context.Context) ([]jose.JSONWebKey, error) {
 	if err := provider.Claims(&discovery); err != nil {
 		return nil, err
 	}
+	if token != "" && !isBelow(discovery.URL, c.issuer.Url) {
+		discovery.URL = strings.TrimSuffix(c.issuer.Url, "/") + kubernetesKeysPath
+	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, discovery.URL, nil)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := c.client.Do(req)
+	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}
@@ -179,11 +207,16 @@ func (t guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, errors.New("the URL must use https")
 	}
 	resp, err := t.next.RoundTrip(req)
-	if err == nil {
-		resp.Body = struct {
-			io.Reader
-			io.Closer
-		}{io.LimitReader(resp.Body, maxResponseBytes), resp.Body}
+	if err != nil {
+		return nil, err
 	}
-	return resp, err
+	if resp.StatusCode >= http.StatusBadRequest { // go-oidc would report the status only as text
+		_ = resp.Body.Close()
+		return nil, statusError(resp.StatusCode)
+	}
+	resp.Body = struct {
+		io.Reader
+		io.Closer
+	}{io.LimitReader(resp.Body, maxResponseBytes), resp.Body}
+	return resp, nil
 }

@@ -68,6 +68,15 @@ func (s *Service) observe(method api.Method, arrived time.Time, f *lockv1.Failur
 	}
 }
 
+// Authenticate is access.Guard.Authenticate. It counts the calls that an issuer fails, which never reach observe.
+func (s *Service) Authenticate(ctx context.Context, caller api.Caller, method api.Method) error {
+	err := s.cfg.Guard.Authenticate(ctx, caller, method)
+	if err != nil && reason.FromError(err) == reason.IssuerUnavailable {
+		s.failures.add(time.Now(), codes.Unavailable, reason.IssuerUnavailable)
+	}
+	return err
+}
+
 var errConnectionClosed = status.Error(codes.Canceled, "the connection is closed")
 
 // Call implements api.Service.

@@ -147,6 +147,7 @@ var rules = []struct {
 	{ResourceFull, "session-limit", nearSessionLimit},
 	{CertificateOrKey, "certificate-due", dueCertificates},
 	{CertificateOrKey, "certificate-host", missingHosts},
+	{CertificateOrKey, "credential-due", dueCredentials},
 	{CertificateOrKey, "tls-failing", tlsFails.find},
 	{CertificateOrKey, "reload-failed", failedReloads},
 	{CertificateOrKey, "wrong-key", wrongKeys},

@@ -187,6 +187,19 @@ func TestFindings(t *testing.T) {
 		{"client over quota", func(f *fixture) {
 			f.Clients = &placementv1.GetUsageResponse{Usage: []*placementv1.Usage{{Rate: 9}, {RejectedRate: 5}}}
 		}, "warning client-throttled: quota usage"},
+		{"a client's token, reported by two gateways", func(f *fixture) {
+			for _, inUse := range []bool{false, true} {
+				f.gateway(&placementv1.GatewayStatus{ExpiringCredentials: []*placementv1.ExpiringCredential{{
+					Identity: "a", Credential: "token sha256:0", InUse: inUse,
+					NotAfterUnixMs: f.Now.UnixMilli() + 13_000,
+				}}})
+			}
+		}, "warning certificate-or-key: policy show"},
+		{"a client's certificate", func(f *fixture) {
+			f.gateway(&placementv1.GatewayStatus{ExpiringCredentials: []*placementv1.ExpiringCredential{
+				{Identity: "a", Credential: "certificate a", NotAfterUnixMs: f.Now.Add(2 * day).UnixMilli()},
+			}})
+		}, "warning certificate-or-key: session ls"},
 		{"full resource of a gateway", func(f *fixture) {
 			f.gateway(&placementv1.GatewayStatus{FullResources: []*placementv1.FullResource{
 				{Resource: "gateway_calls", Account: "a"}, {Resource: "inbox", AgeMs: 60_000},

@@ -111,10 +111,13 @@ func nearSessionLimit(s *State) (found []Finding) {
 	return found
 }
 
+const issuerAdvice = "The gateways cannot fetch the keys of an OIDC issuer; their audit records have the cause. " +
+	"Check the issuer's url and ca in the policy. A Kubernetes API server also requires auth.issuer_token_file."
+
 // remedies has the advice for the reasons that no other finding explains.
 var remedies = map[string]string{
 	reason.FastBackend:       "Check the Redis servers of the fast tier; the gateway's log names the one that fails.",
-	reason.IssuerUnavailable: "Check that the gateways can reach the OIDC issuer.",
+	reason.IssuerUnavailable: issuerAdvice,
 	reason.Overloaded:        "Limit the busiest clients with a quota, or add nodes.",
 	reason.ShardOverloaded:   "Limit the busiest clients with a quota, or split the busiest shard.",
 	reason.Frozen:            "A migration is blocked. Repair the link between its two shards' leaders.",

@@ -158,6 +158,8 @@ func formatLong(d time.Duration) string {
 		return plural(hours/24, "day")
 	case hours >= 2:
 		return plural(hours, "hour")
+	case d < time.Minute:
+		return plural(int(d.Seconds()), "second")
 	}
 	return plural(int(d.Minutes()), "minute")
 }

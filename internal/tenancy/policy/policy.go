@@ -5,6 +5,8 @@ package policy
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"iter"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -43,6 +45,9 @@ func (p *Policy) ByToken(hash Hash) (*Identity, time.Time) {
 	t := p.tokens[hash]
 	return t.identity, t.expires
 }
+
+// Tokens returns the hashes of all static tokens, in no particular order.
+func (p *Policy) Tokens() iter.Seq[Hash] { return maps.Keys(p.tokens) }
 
 // Hash is the SHA-256 hash of a bearer token or a public key. Tokens are random, so they need no salt or slow hash.
 type Hash [sha256.Size]byte

@@ -179,10 +179,15 @@ func NoResponseError(op, at, cause string) error {
 // needsInit reports whether err comes from a node that belongs to no cluster yet.
 func needsInit(err error) bool { return reason.FromError(err) == reason.NotInitialized }
 
+const issuerHint = "ask an admin to let the gateway fetch the issuer's keys; see docs/operate/access.md"
+
 // UnavailableHint suggests the next command after every endpoint was unavailable.
 func UnavailableHint(err error, at string) string {
 	if needsInit(err) {
 		return "wait if an init is in progress; otherwise, mortise server init --endpoints " + at
+	}
+	if reason.FromError(err) == reason.IssuerUnavailable { // any other command with this JWT would fail alike
+		return issuerHint
 	}
 	return cmp.Or(tlsHint(err), "mortise cluster status --endpoints "+at)
 }
@@ -257,6 +262,8 @@ func fromRPC(err error, op string, endpoints []string) *Error {
 		e.Next = WrongClusterHint
 	case reason.FastBackend: // its text resembles a failure to reach the gateway
 		e.Err, e.Next = fmt.Errorf("%s: %s", op, s.Message()), FastBackendHint
+	case reason.IssuerUnavailable:
+		e.Next = issuerHint
 	}
 	return e
 }

@@ -190,6 +190,10 @@ type Auth struct {
 	// hashes from `mortise policy token`. They initialize a cluster, apply its first policy, and repair a policy that
 	// locks all admins out. If any is set, a cluster without a policy denies all other clients.
 	Superusers []string `yaml:"superusers"`
+	// A file with a JWT for an OIDC issuer that refuses anonymous requests for its keys, such as the token of a
+	// Kubernetes service account. The gateway reads the file for each request, and sends the JWT only to the URL in
+	// the JWT's own `iss` claim.
+	IssuerTokenFile string `yaml:"issuer_token_file"`
 }
 
 // Redis configures the gateway's connections to Redis.

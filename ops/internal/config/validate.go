@@ -163,6 +163,10 @@ func (l *loader) checkAuth() {
 				"or a hash from mortise policy token", i)
 		}
 	}
+	l.readSetting("auth.issuer_token_file", &l.Auth.IssuerTokenFile, func(file string) ([]byte, error) {
+		token, err := textfile.ReadToken(file)
+		return []byte(token), err
+	})
 	reachable := slices.ContainsFunc([]string{l.Gateway.GRPC, l.Gateway.HTTP}, func(address string) bool {
 		host, _, err := net.SplitHostPort(address)
 		return err == nil && !IsLoopback(host)

@@ -176,6 +176,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: limits, OutOfMemory: s.memory.Critical, FreeMemory: s.memory.Free,
 		Superusers: c.Auth.Superusers, Monitor: s.monitor, Gate: new(connlimit.Gate),
+		IssuerTokenFile: c.Auth.IssuerTokenFile,
 	}
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.client, conns.client, hosts

@@ -56,6 +56,23 @@ func TestChartLimitsSessions(t *testing.T) {
 	}
 }
 
+func TestChartMountsTokenOnlyOnRequest(t *testing.T) {
+	need(t, "helm")
+	for _, file := range []string{"statefulset.yaml", "gateways.yaml", "config-check.yaml"} {
+		for value, want := range map[string]bool{"true": true, "false": false} {
+			out := run(t, repository, "helm", "template", chart, "-s", "templates/"+file,
+				"--set", "gateways.replicas=2,serviceAccountIssuer="+value)
+			for _, part := range []string{
+				"MORTISE_AUTH_ISSUER_TOKEN_FILE", "mountPath: /etc/mortise/issuer", "serviceAccountToken:",
+			} {
+				if strings.Contains(out, part) != want {
+					t.Errorf("%s with serviceAccountIssuer=%s: has %q: %v", file, value, part, !want)
+				}
+			}
+		}
+	}
+}
+
 func TestChartOverrides(t *testing.T) {
 	need(t, "helm")
 	const values = "ops/test/deploy/testdata/overrides.yaml"

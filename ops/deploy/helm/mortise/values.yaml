@@ -164,9 +164,12 @@ podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
-# Only the init job calls the Kubernetes API and mounts a token. It gets an account of its own unless this is set.
-# `extraObjects` can create the account.
+# The init job calls the Kubernetes API, and gets an account of its own unless this is set. `extraObjects` can create
+# the account.
 serviceAccountName: ""
+# Mounts a token in the servers' pods, with which they fetch the API server's signing keys. Set it if clients
+# authenticate with their service accounts; see docs/operate/access.md. The servers' account needs no role.
+serviceAccountIssuer: false
 # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true

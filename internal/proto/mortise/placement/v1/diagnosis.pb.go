@@ -1335,8 +1335,10 @@ type GatewayStatus struct {
 	ReportedTo    uint64 `protobuf:"varint,15,opt,name=reported_to,json=reportedTo,proto3" json:"reported_to,omitempty"`
 	AgeMs         uint64 `protobuf:"varint,16,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	ClockOffsetMs int64  `protobuf:"zigzag64,17,opt,name=clock_offset_ms,json=clockOffsetMs,proto3" json:"clock_offset_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The clients' credentials that are due for renewal: at most 20, those in use first.
+	ExpiringCredentials []*ExpiringCredential `protobuf:"bytes,22,rep,name=expiring_credentials,json=expiringCredentials,proto3" json:"expiring_credentials,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *GatewayStatus) Reset() {
@@ -1530,6 +1532,84 @@ func (x *GatewayStatus) GetClockOffsetMs() int64 {
 	return 0
 }
 
+func (x *GatewayStatus) GetExpiringCredentials() []*ExpiringCredential {
+	if x != nil {
+		return x.ExpiringCredentials
+	}
+	return nil
+}
+
+// ExpiringCredential is a static token or a client certificate that expires soon, or is still presented after that.
+type ExpiringCredential struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Identity string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	// As in the audit log: "token" and the start of its hash, or "certificate" and its SAN.
+	Credential     string `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
+	NotAfterUnixMs int64  `protobuf:"varint,3,opt,name=not_after_unix_ms,json=notAfterUnixMs,proto3" json:"not_after_unix_ms,omitempty"`
+	// It is on an open stream, or was presented within a minute. Otherwise it is the identity's last token to expire.
+	InUse         bool `protobuf:"varint,4,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExpiringCredential) Reset() {
+	*x = ExpiringCredential{}
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExpiringCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExpiringCredential) ProtoMessage() {}
+
+func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
+func (*ExpiringCredential) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ExpiringCredential) GetIdentity() string {
+	if x != nil {
+		return x.Identity
+	}
+	return ""
+}
+
+func (x *ExpiringCredential) GetCredential() string {
+	if x != nil {
+		return x.Credential
+	}
+	return ""
+}
+
+func (x *ExpiringCredential) GetNotAfterUnixMs() int64 {
+	if x != nil {
+		return x.NotAfterUnixMs
+	}
+	return 0
+}
+
+func (x *ExpiringCredential) GetInUse() bool {
+	if x != nil {
+		return x.InUse
+	}
+	return false
+}
+
 // FailureStreak counts the requests that have failed for one reason, at most 5 s apart and until now.
 type FailureStreak struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1542,7 +1622,7 @@ type FailureStreak struct {
 
 func (x *FailureStreak) Reset() {
 	*x = FailureStreak{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1634,7 @@ func (x *FailureStreak) String() string {
 func (*FailureStreak) ProtoMessage() {}
 
 func (x *FailureStreak) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1647,7 @@ func (x *FailureStreak) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureStreak.ProtoReflect.Descriptor instead.
 func (*FailureStreak) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FailureStreak) GetReason() string {
@@ -1691,7 +1771,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\tcpu_cores\x18\x01 \x01(\x01R\bcpuCores\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12%\n" +
 	"\x0eresident_bytes\x18\x03 \x01(\x04R\rresidentBytes\x12#\n" +
-	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xa9\a\n" +
+	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\x86\b\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -1717,7 +1797,15 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\vreported_to\x18\x0f \x01(\x04R\n" +
 	"reportedTo\x12\x15\n" +
 	"\x06age_ms\x18\x10 \x01(\x04R\x05ageMs\x12&\n" +
-	"\x0fclock_offset_ms\x18\x11 \x01(\x12R\rclockOffsetMs\"d\n" +
+	"\x0fclock_offset_ms\x18\x11 \x01(\x12R\rclockOffsetMs\x12[\n" +
+	"\x14expiring_credentials\x18\x16 \x03(\v2(.mortise.placement.v1.ExpiringCredentialR\x13expiringCredentials\"\x92\x01\n" +
+	"\x12ExpiringCredential\x12\x1a\n" +
+	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x1e\n" +
+	"\n" +
+	"credential\x18\x02 \x01(\tR\n" +
+	"credential\x12)\n" +
+	"\x11not_after_unix_ms\x18\x03 \x01(\x03R\x0enotAfterUnixMs\x12\x15\n" +
+	"\x06in_use\x18\x04 \x01(\bR\x05inUse\"d\n" +
 	"\rFailureStreak\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x1a\n" +
 	"\brequests\x18\x02 \x01(\x04R\brequests\x12\x1f\n" +
@@ -1758,7 +1846,7 @@ func file_mortise_placement_v1_diagnosis_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_diagnosis_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(MemoryPressure)(0),           // 0: mortise.placement.v1.MemoryPressure
 	(LinkStanding)(0),             // 1: mortise.placement.v1.LinkStanding
@@ -1778,12 +1866,13 @@ var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(*Refusal)(nil),               // 15: mortise.placement.v1.Refusal
 	(*ProcessStatus)(nil),         // 16: mortise.placement.v1.ProcessStatus
 	(*GatewayStatus)(nil),         // 17: mortise.placement.v1.GatewayStatus
-	(*FailureStreak)(nil),         // 18: mortise.placement.v1.FailureStreak
-	nil,                           // 19: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	(*ExpiringCredential)(nil),    // 18: mortise.placement.v1.ExpiringCredential
+	(*FailureStreak)(nil),         // 19: mortise.placement.v1.FailureStreak
+	nil,                           // 20: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 }
 var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	0,  // 0: mortise.placement.v1.MemoryStatus.pressure:type_name -> mortise.placement.v1.MemoryPressure
-	19, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	20, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 	2,  // 2: mortise.placement.v1.Link.failure:type_name -> mortise.placement.v1.LinkFailure
 	12, // 3: mortise.placement.v1.Link.beacon:type_name -> mortise.placement.v1.Beacon
 	1,  // 4: mortise.placement.v1.Link.standing:type_name -> mortise.placement.v1.LinkStanding
@@ -1797,12 +1886,13 @@ var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	10, // 12: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
 	9,  // 13: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
 	5,  // 14: mortise.placement.v1.GatewayStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	18, // 15: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	19, // 15: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
+	18, // 16: mortise.placement.v1.GatewayStatus.expiring_credentials:type_name -> mortise.placement.v1.ExpiringCredential
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
@@ -1818,7 +1908,7 @@ func file_mortise_placement_v1_diagnosis_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_diagnosis_proto_rawDesc), len(file_mortise_placement_v1_diagnosis_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

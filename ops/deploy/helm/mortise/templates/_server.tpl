@@ -81,6 +81,10 @@ spec:
         - name: MORTISE_ZONE
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         {{- end }}
+        {{- if .Values.serviceAccountIssuer }}
+        - name: MORTISE_AUTH_ISSUER_TOKEN_FILE
+          value: /etc/mortise/issuer/token
+        {{- end }}
         {{- with .Values.extraEnv }}{{ toYaml . | nindent 8 }}{{ end }}
       ports:
         - {name: grpc, containerPort: 7420}
@@ -121,6 +125,9 @@ spec:
         - {name: tls, mountPath: /etc/mortise/tls, readOnly: true}
         - {name: trust, mountPath: /etc/mortise/trust, readOnly: true}
         {{- end }}
+        {{- if .Values.serviceAccountIssuer }}
+        - {name: issuer, mountPath: /etc/mortise/issuer, readOnly: true}
+        {{- end }}
         {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
     {{- with .Values.extraContainers }}{{ toYaml . | nindent 4 }}{{ end }}
   volumes:
@@ -133,6 +140,10 @@ spec:
     - name: tls
       secret: {secretName: {{ default (printf "%s-tls" $name) .Values.tls.secret }}, defaultMode: 288}
     - {{- include "mortise.trustVolume" . | nindent 6 }}
+    {{- end }}
+    {{- if .Values.serviceAccountIssuer }}
+    - name: issuer
+      projected: {sources: [{serviceAccountToken: {path: token}}], defaultMode: 288}
     {{- end }}
     {{- with .Values.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
