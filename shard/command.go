@@ -212,6 +212,7 @@ type LockView struct {
 	Delayed int64        // ns of lock-delay or minimum hold left
 	// MinHoldToken is the token of the ended hold, if Delayed includes a minimum hold other than a reservation.
 	MinHoldToken Token
+	MinHoldOwner Owner // set with MinHoldToken
 	Reservation  ReservationView
 	Version      HoldersVersion
 }

@@ -91,13 +91,14 @@ func (m *Machine) endMinHold(lock uint32, token Token) bool {
 		return false
 	}
 	d := m.exts.At(h).delay
-	started := d.token
+	kind, started, client := LossOfMinHold, d.token, ""
 	if d.reservation != nil {
-		started = d.reservation.token
+		kind, started, client = LossOfReservation, d.reservation.token, d.reservation.client
 	}
 	if d.minHold == 0 && d.reservation == nil || token != 0 && token != started {
 		return false
 	}
+	m.reportEndedMinHold(kind, started, client)
 	d.reservation = nil
 	m.replaceMinHold(lock, d, 0)
 	return true

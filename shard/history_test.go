@@ -355,7 +355,7 @@ func (h *history) compareReads() {
 			if r := mo.reservation(l); r != nil {
 				want.Reservation = mo.reservationView(r)
 			} else if want.Delayed > 0 && l.inMinHold() {
-				want.MinHoldToken = l.delayToken
+				want.MinHoldToken, want.MinHoldOwner = l.delayToken, l.delayedBy.reg.view.Session.Owner()
 			}
 			if k := len(l.holds); k > 0 {
 				want.Version = HoldersVersion{l.holds[k-1].token, uint32(k)}

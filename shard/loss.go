@@ -2,9 +2,13 @@ package shard
 
 import "strings"
 
-// Loss describes the holds that a session lost by one expiry, forced release or revocation. It is for reports only:
-// Unlisted depends on the prefixes that the replica tracks.
+// Loss describes the holds that a session lost by one expiry, forced release or revocation, or else a minimum
+// hold that an admin ended. It is for reports only: Unlisted depends on the prefixes that the replica tracks.
 type Loss struct {
+	Kind LossKind
+	// WallMS is that of the entry, so all replicas report the same time.
+	WallMS int64
+	// Session is set only for LossOfHolds, and Client is empty for LossOfMinHold.
 	Session        SessionID
 	Client         string
 	Reason         Reason
@@ -15,6 +19,17 @@ type Loss struct {
 	Listed   []LostHold
 	Unlisted []PrefixHolds
 }
+
+// LossKind tells what a Loss has ended. The kinds other than LossOfHolds concern one lock, which has no holder.
+type LossKind uint8
+
+// The kinds of a Loss.
+const (
+	LossOfHolds LossKind = iota
+	LossOfMinHold
+	LossOfReservation
+	LossByTakeOver
+)
 
 // PrefixHolds is a number of holds whose names have a prefix.
 type PrefixHolds struct {
@@ -46,11 +61,20 @@ func (m *Machine) loseHold(h uint32, reason Reason) {
 // reportLoss adds a loss of a live registration to the output.
 func (m *Machine) reportLoss(slot uint32, l Loss) {
 	r := m.regs.At(slot)
-	l.Session, l.Client = r.session, r.client
+	l.WallMS, l.Session, l.Client = m.wallMS, r.session, r.client
 	if len(l.Listed) == 0 {
 		for _, p := range m.usage.regs[slot].prefixes {
 			l.Unlisted = append(l.Unlisted, PrefixHolds{m.usage.prefixes[p.index], p.Holds})
 		}
 	}
 	m.out.Losses = append(m.out.Losses, l)
+}
+
+// reportEndedMinHold adds to the output that the current command ends the minimum hold or the reservation of its lock.
+func (m *Machine) reportEndedMinHold(kind LossKind, token Token, client string) {
+	m.out.Losses = append(m.out.Losses, Loss{
+		Kind: kind, WallMS: m.wallMS, Client: client, Reason: ReasonForced,
+		Actor: strings.Clone(m.cmd.Actor), Comment: strings.Clone(m.cmd.Comment),
+		Holds: 1, Listed: []LostHold{{Name: strings.Clone(m.cmd.Name), Token: token}},
+	})
 }

@@ -23,3 +23,18 @@ func TestLossesOfOneEntry(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestForcedEndOfMinHoldIsReported(t *testing.T) {
+	for kind, o := range map[LossKind]testOptions{LossOfMinHold: {minHold: 60e9}, LossOfReservation: pipeline} {
+		r := newReloadingRig(t)
+		token := r.release(r.hold(r.registerOnCall(), o))
+		if v := r.m.Describe("x"); kind == LossOfMinHold && v.MinHoldOwner != onCall {
+			t.Errorf("got %+v, want the owner %d", v, onCall)
+		}
+		r.want(Command{Kind: KindForceRelease, Name: "x", Token: token, Actor: "op", Comment: "stuck"}, StatusOK)
+		if l := r.out.Losses; len(l) != 1 || l[0].Kind != kind || l[0].Actor != "op" || l[0].Comment != "stuck" ||
+			!slices.Equal(l[0].Listed, []LostHold{{Name: "x", Token: token}}) {
+			t.Errorf("got %+v, want a loss of kind %d", l, kind)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package shard
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 )
 
 // Owner is a 48-bit digest of the name of the identity that opened a session, or 0 if there was no access control at
@@ -20,6 +21,14 @@ func OwnerOf(identity string) Owner {
 	}
 	sum := sha256.Sum256([]byte(identity))
 	return max(Owner(binary.BigEndian.Uint64(sum[:])&ownerMask), 1)
+}
+
+// Hex returns the digits with which the IDs of the owner's sessions end, or "" for 0.
+func (o Owner) Hex() string {
+	if o == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%012x", uint64(o))
 }
 
 // NewSessionID returns a session ID of the owner, given 128 random bits.

@@ -73,7 +73,7 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	if v.delay.until > m.time {
 		out.Delayed = v.delay.until - m.time
 		if v.delay.minHold > 0 && v.delay.reservation == nil {
-			out.MinHoldToken = v.delay.token
+			out.MinHoldToken, out.MinHoldOwner = v.delay.token, v.delay.owner
 		}
 	}
 	out.Reservation = m.reservationView(&v)

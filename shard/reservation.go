@@ -169,6 +169,8 @@ func (m *Machine) takeOver(c *Command, res *Result) {
 	if v.holder != none {
 		res.EndedHolds, res.NumEnded = append(res.EndedHolds, m.holderView(m.acqs.At(v.holder))), 1
 		m.retireHold(v.holder, hash, ReasonForced) // endHold would grant the lock to a waiter
+	} else {
+		m.reportEndedMinHold(LossByTakeOver, r.token, r.client)
 	}
 	d := m.ensureExt(lock).delay // it keeps a lease that remains after a migration; see endRetained
 	d.token, d.owner, d.minHoldSeq = Token(m.nextToken), c.Owner, 0

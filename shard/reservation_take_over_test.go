@@ -119,8 +119,9 @@ func TestTakeOverKeepsQueue(t *testing.T) {
 					t.Fatalf("got %+v, want no holder and the queue %+v", v, queue)
 				}
 				if state == "unclaimed" {
-					if len(r.out.Events)+len(r.out.Losses)+res.NumEnded > 0 {
-						t.Fatalf("got %+v, want no events or losses", r.out)
+					if l := r.out.Losses; len(r.out.Events)+res.NumEnded > 0 || len(l) != 1 ||
+						l[0].Kind != LossByTakeOver || l[0].Listed[0].Token != old || l[0].Client != "client-1" {
+						t.Fatalf("got %+v, want no events, and the take-over of token %d", r.out, old)
 					}
 				} else if l, e := r.out.Losses, r.out.Events; len(l) != 1 || l[0].Reason != ReasonForced ||
 					l[0].Actor != "op" || l[0].Comment != "incident" || len(e) != 1 || e[0].Kind != EventLost ||

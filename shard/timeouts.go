@@ -56,14 +56,14 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 	return out
 }
 
-// HasClientTimers reports whether a wait timeout, a lock-delay with waiters, an uncollected grant, a minimum hold or a
-// checkpoint may depend on leader time advancing. Idle timers are excluded, so that a shard with only idle sessions
-// writes no entries.
+// HasClientTimers reports whether a wait's timeout or age, a lock-delay with waiters, an uncollected grant, a minimum
+// hold or a checkpoint may depend on leader time advancing. Idle timers are excluded, so that a shard without waiters
+// writes no entries for its idle sessions.
 func (m *Machine) HasClientTimers() bool {
-	w, wait := m.waitTimers.first()
+	_, wait := m.waitTimers.first()
 	_, delay := m.delayTimers.first()
 	_, grant := m.uncollected.first()
-	return wait && w.at != never || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0 || m.numCheckpoints > 0
+	return wait || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0 || m.numCheckpoints > 0
 }
 
 // NextDue returns the earliest time at which Due may return a command, or false if no timer is set. It is

@@ -505,6 +505,7 @@ components:
         queue: {type: array, items: {$ref: "#/components/schemas/Waiter"}, description: The first 100 waiters.}
         delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
         min_hold_token: {type: integer, format: int64, description: Of the ended hold whose minimum hold is running.}
+        min_hold_owner: {type: string, description: The identity that had that hold. Absent without access control.}
         version: {type: string, description: Identifies the holds and the reservation. Empty in the fast tier.}
         reservation: {$ref: "#/components/schemas/Reservation"}
     Reservation:
@@ -543,6 +544,7 @@ components:
         locks: {type: array, items: {$ref: "#/components/schemas/ListedLock"}}
         next_page_token: {type: string, description: Empty on the last page.}
         unreachable_shards: {$ref: "#/components/schemas/UnreachableShards"}
+        restricted: {type: boolean, description: The caller may read only some of the names with the prefix.}
     ListedLock:
       type: object
       required: [name, mode, holder, token, held_for_ms, waiters]

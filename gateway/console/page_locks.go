@@ -11,6 +11,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -82,7 +83,7 @@ func (v *visit) lock() {
 	if r := d.Losses.Value; r != nil {
 		r.Losses = slices.DeleteFunc(r.Losses, func(l *placementv1.Loss) bool { return l.Hold.GetName() != name })
 	}
-	if token, _ := strconv.ParseUint(v.param("released"), 10, 64); d.Value != nil && holder(d.Value, token) == nil {
+	if token, _ := strconv.ParseUint(v.param("released"), 10, 64); d.Value != nil && !inUse(d.Value, token) {
 		d.Released = token
 	}
 	if d.Value != nil && v.param("why") != "" {
@@ -106,6 +107,11 @@ func (v *visit) why(lock *lockv1.DescribeResponse) *result[waitTree] {
 	}
 	steps, truncated := graph.Why(lock)
 	return &result[waitTree]{Value: waitTree{steps, truncated || graph.Incomplete}}
+}
+
+// inUse reports whether the lock has a hold, a reservation or a minimum hold with the given token.
+func inUse(lock *lockv1.DescribeResponse, token uint64) bool {
+	return holder(lock, token) != nil || lock.Reservation.GetToken() == token || lock.MinHoldToken == token
 }
 
 // holder returns the hold with the given fencing token, or nil.
@@ -144,6 +150,9 @@ func (d releaseData) Reservation() *lockv1.Reservation {
 	return nil
 }
 
+// EndsMinHold reports whether the release would end the minimum hold of an ended hold.
+func (d releaseData) EndsMinHold() bool { return d.Token != 0 && d.Value.GetMinHoldToken() == d.Token }
+
 func (v *visit) releaseForm() releaseData {
 	token, _ := strconv.ParseUint(v.param("token"), 10, 64) // the gateway rejects 0
 	return releaseData{Name: v.param("name"), Token: token, Reason: strings.TrimSpace(v.r.PostFormValue("reason"))}
@@ -160,7 +169,8 @@ func (v *visit) release() {
 	d := v.releaseForm()
 	_, err := v.invoke(v.ctx, lockv1.LockService_ForceRelease_FullMethodName,
 		&lockv1.ForceReleaseRequest{Name: d.Name, Token: &d.Token, Reason: d.Reason})
-	if err == nil {
+	// A form that is submitted twice finds the hold ended, which is what the viewer asked for.
+	if err == nil || reason.FromError(err) == reason.TokenNotCurrent {
 		v.redirect(link("lock", "name", d.Name, "released", d.Token))
 		return
 	}

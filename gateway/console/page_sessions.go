@@ -54,18 +54,17 @@ func (v *visit) sessions() {
 }
 
 type lossesData struct {
-	Problem *problem
-	Prefix  string
-	Rows    []*placementv1.Loss
-	Pager   pager
+	*result[*placementv1.ListLossesResponse]
+	Prefix string
+	Rows   []*placementv1.Loss
+	Pager  pager
 }
 
 func (v *visit) losses() {
 	d := lossesData{Prefix: v.param("prefix")}
-	r := v.fetchLosses(d.Prefix)
+	d.result = v.fetchLosses(d.Prefix)
 	v.calls.Wait()
-	d.Problem = r.Problem
-	d.Rows, d.Pager = paginate(v, r.Value.GetLosses())
+	d.Rows, d.Pager = paginate(v, d.Value.GetLosses())
 	v.render(page{Template: "losses", Section: "losses", Title: "Losses", Data: d})
 }
 

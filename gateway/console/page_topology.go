@@ -50,7 +50,8 @@ type nodeCard struct {
 func (v *visit) topology() {
 	d := topologyData{
 		Placement: fetch[*placementv1.PlacementStatusResponse](v,
-			placementv1.PlacementService_PlacementStatus_FullMethodName, &placementv1.PlacementStatusRequest{}),
+			placementv1.PlacementService_PlacementStatus_FullMethodName,
+			&placementv1.PlacementStatusRequest{ExplainLeaders: true}),
 		Pins: fetch[*placementv1.ListPinsResponse](v,
 			placementv1.PlacementService_ListPins_FullMethodName, &placementv1.ListPinsRequest{}),
 	}

@@ -72,6 +72,7 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 		{"mode", a.Mode.Name()}, {"holders", each(a.Holders, holderOut)}, {"limit", a.Limit},
 		{"delayed_ms", a.DelayedMs}, {"queue", each(a.Queue, waiterOut)}, {"version", a.Version},
 		valueOut(h), {"min_hold_token", nonzero(a.MinHoldToken)}, reservationOut(a.Reservation),
+		{"min_hold_owner", nonzero(a.MinHoldOwner)},
 	}
 }
 
@@ -118,7 +119,10 @@ func listOut(_ *lockv1.ListRequest, a *lockv1.ListResponse) object {
 			{"waiters", l.Waiters}, {"held_for_ms", h.GetHeldForMs()}, reservationOut(l.Reservation),
 		}
 	})
-	return object{{"locks", locks}, {"next_page_token", a.NextPageToken}, unreachable(a.UnreachableShards)}
+	return object{
+		{"locks", locks}, {"next_page_token", a.NextPageToken}, unreachable(a.UnreachableShards),
+		{"restricted", nonzero(a.Restricted)},
+	}
 }
 
 func unreachable(shards []uint32) member {

@@ -53,8 +53,11 @@ func (n *Node) dispatch(l *workerpool.Loop, out *worker.Output) {
 		mb.Workers.Complete(r)
 	}
 	for i := range out.Losses {
-		n.reporter.RecordLosses(out.Losses[i].Records())
-		n.proc.Config.Monitor.Lost(out.Losses[i].Shard, &out.Losses[i].Loss)
+		l := &out.Losses[i]
+		n.reporter.RecordLoss(l)
+		if l.Counted {
+			n.proc.Config.Monitor.Lost(l.Shard, &l.Loss)
+		}
 	}
 	for _, w := range out.Waits {
 		n.proc.Config.Monitor.Waited(w.Account, w.Name, w.Duration)

@@ -253,7 +253,7 @@ type Output struct {
 	// MigrationSteps must be delivered to the leaders of their shards, which may be on this node. Their IDs are unique
 	// among the steps of this worker since its start.
 	MigrationSteps []Call
-	// Losses are the holds that expired or that an admin ended, in the shards led here.
+	// Losses are the expiries in the shards led here, and what admins ended in all shards.
 	Losses []Loss
 	// Waits are the waits that ended in those shards.
 	Waits []EndedWait

@@ -172,7 +172,6 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	for i := range out.Events {
 		l.responder.notify(&out.Events[i], p.at)
 	}
-	l.reportLosses(out.Losses)
 	l.watches.applied(p.ops, out)
 }
 

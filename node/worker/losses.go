@@ -12,33 +12,49 @@ import (
 // the history.
 const maxRecordsPerLoss = 4
 
-// Loss is a loss in a shard that this worker leads.
+// Loss is a loss in one of this worker's shards.
 type Loss struct {
 	Shard shard.ID
+	// Counted is set if this replica leads the shard and the loss ended holds. Metrics and logs ignore other losses.
+	Counted bool
 	shard.Loss
 }
 
-// reportLosses counts the lost holds, and adds them to Output.Losses.
-func (l *leader) reportLosses(losses []shard.Loss) {
+// reportLosses counts the lost holds, and adds the losses to Output.Losses. A follower omits the expiries.
+func (r *replica) reportLosses(losses []shard.Loss) {
 	for _, loss := range losses {
-		if loss.Reason == shard.ReasonExpired {
-			l.counters.HoldsExpired += uint64(loss.Holds)
-		} else {
-			l.counters.HoldsForced += uint64(loss.Holds)
+		counted, expired := r.leader != nil && loss.Kind == shard.LossOfHolds, loss.Reason == shard.ReasonExpired
+		if counted && expired {
+			r.counters.HoldsExpired += uint64(loss.Holds)
+		} else if counted {
+			r.counters.HoldsForced += uint64(loss.Holds)
 		}
-		l.out.Losses = append(l.out.Losses, Loss{l.shard, loss})
+		if counted || !expired {
+			r.out.Losses = append(r.out.Losses, Loss{r.shard, counted, loss})
+		}
 	}
 }
 
-// Records returns the loss's entries in the history. Their time is not set.
+var lossKinds = map[shard.LossKind]placementv1.LossKind{
+	shard.LossOfMinHold:     placementv1.LossKind_LOSS_KIND_MIN_HOLD,
+	shard.LossOfReservation: placementv1.LossKind_LOSS_KIND_RESERVATION,
+	shard.LossByTakeOver:    placementv1.LossKind_LOSS_KIND_TAKE_OVER,
+}
+
+// Records returns the loss's entries in the history.
 func (l *Loss) Records() (records []*placementv1.Loss) {
 	lost := l.Listed
 	if len(lost) == 0 {
 		lost = []shard.LostHold{{}}
 	}
+	session := ""
+	if l.Kind == shard.LossOfHolds {
+		session = hex.EncodeToString(l.Session[:])
+	}
 	for _, h := range lost[:min(len(lost), maxRecordsPerLoss)] {
 		records = append(records, &placementv1.Loss{
-			Shard: uint32(l.Shard), Client: l.Client, Session: hex.EncodeToString(l.Session[:]), Holds: uint64(l.Holds),
+			Shard: uint32(l.Shard), Client: l.Client, Session: session, Holds: uint64(l.Holds),
+			UnixMs: l.WallMS, Kind: lossKinds[l.Kind],
 			Hold: &lockv1.LostHold{
 				Name: h.Name, Token: uint64(h.Token), Reason: lostReason(l.Reason), Actor: l.Actor, Comment: l.Comment,
 			},

@@ -155,3 +155,17 @@ func TestEnqueueOnlyAcquiresAreBatched(t *testing.T) {
 		t.Errorf("after %.1f ms: %v", float64(took)/float64(milli), s.responses[id][0])
 	}
 }
+
+func TestAgeOfWaitSurvivesFailover(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	old := s.waitLeader(1)
+	s.client(1, 600_000).mustAcquire("x")
+	c := s.client(1, 600_000)
+	c.mustWait(c.nextPoll("x"))
+	s.run(96_000 * milli)
+	old.crash()
+	s.waitLeader(1)
+	if q := s.describeNow("x").GetQueue(); len(q) != 1 || Time(q[0].WaitingMs)*milli < 96_000*milli-timeEntryInterval {
+		t.Errorf("got the queue %v after a wait of 96 s", q)
+	}
+}

@@ -242,7 +242,7 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(t.shard),
 		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: t.newVersion(v.Version, v.Reservation).String()}
 	if d.DelayedMs > 0 {
-		d.MinHoldToken = uint64(v.MinHoldToken)
+		d.MinHoldToken, d.MinHoldOwner = uint64(v.MinHoldToken), v.MinHoldOwner.Hex()
 	}
 	d.Reservation = t.describeReservation(v.Name, v.Reservation)
 	for i, h := range v.Holders {

@@ -98,5 +98,8 @@ func (m lockMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
 	if r.leader != nil {
 		r.leader.applied(e, len(data), out)
 	}
+	if len(out.Losses) > 0 {
+		r.reportLosses(out.Losses)
+	}
 	return nil
 }

@@ -569,3 +569,14 @@ func balanceUpdate(b *placementv1.Balance) *placementv1.UpdateSettingsRequest {
 		Settings: &placementv1.Settings{Balance: b}, Actor: cmp.Or(b.PausedBy, "ann"),
 	}
 }
+
+func TestStatusExplainsLeaders(t *testing.T) {
+	run(t, 3, 6, func(c *cluster, d *Driver) {
+		advance(time.Minute)
+		r, err := d.PlacementStatus(t.Context(), &placementv1.PlacementStatusRequest{ExplainLeaders: true})
+		plan, _ := d.PlanBalance(t.Context(), nil)
+		if err != nil || len(r.Leaders) == 0 || !slices.Equal(r.Leaders, plan.GetLeaders()) {
+			t.Errorf("got %q, %v, want %q", r.GetLeaders(), err, plan.GetLeaders())
+		}
+	})
+}

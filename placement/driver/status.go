@@ -16,7 +16,7 @@ import (
 
 // PlacementStatus returns the changes in progress, the recent events and the state of each node.
 func (d *Driver) PlacementStatus(
-	context.Context, *placementv1.PlacementStatusRequest,
+	_ context.Context, q *placementv1.PlacementStatusRequest,
 ) (r *placementv1.PlacementStatusResponse, err error) {
 	err = d.withTerm(func(lt *leaderTerm) error {
 		now := d.env.Now()
@@ -34,7 +34,11 @@ func (d *Driver) PlacementStatus(
 		for _, t := range lt.ctl.Executor.Transfers() {
 			r.Transfers = append(r.Transfers, transferOf(t))
 		}
-		r.Nodes = lt.nodeStatuses(now)
+		state := lt.ctl.Executor.ClusterState(now, lt.ctl.Map, lt.ctl.Loads)
+		r.Nodes = lt.nodeStatuses(now, state)
+		if q.GetExplainLeaders() {
+			r.Leaders = planner.ExplainLeaders(state)
+		}
 		return nil
 	})
 	return r, err
@@ -58,8 +62,7 @@ func (lt *leaderTerm) currentLoad(id uint32, now time.Duration) load.Shard {
 }
 
 // nodeStatuses returns each node's liveness, its replica and leader counts, and whether it is safe to stop.
-func (lt *leaderTerm) nodeStatuses(now time.Duration) []*placementv1.NodePlacement {
-	state := lt.ctl.Executor.ClusterState(now, lt.ctl.Map, lt.ctl.Loads)
+func (lt *leaderTerm) nodeStatuses(now time.Duration, state planner.ClusterState) []*placementv1.NodePlacement {
 	listed, leads := placement.ReplicaCounts(lt.ctl.Map), make(map[uint64]uint32)
 	for _, s := range lt.ctl.Map.Shards {
 		leads[lt.currentLoad(s.Id, now).Leader]++

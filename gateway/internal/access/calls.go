@@ -108,7 +108,7 @@ func (c call) list(ctx context.Context) (proto.Message, error) {
 	}
 	// A page token is the last name of the previous page. The core validates it and the size.
 	after, _ := base64.RawURLEncoding.DecodeString(req.PageToken)
-	page := new(lockv1.ListResponse)
+	page := &lockv1.ListResponse{Restricted: true}
 	for _, prefix := range c.identity.Prefixes(policy.Read, req.Prefix) {
 		if prefix < string(after) && !strings.HasPrefix(string(after), prefix) {
 			continue
@@ -140,7 +140,7 @@ func (c call) list(ctx context.Context) (proto.Message, error) {
 
 // listRanked merges the first pages of all readable prefixes.
 func (c call) listRanked(ctx context.Context, req *lockv1.ListRequest, size int) (proto.Message, error) {
-	page := new(lockv1.ListResponse)
+	page := &lockv1.ListResponse{Restricted: true}
 	for _, prefix := range c.identity.Prefixes(policy.Read, req.Prefix) {
 		narrowed := proto.CloneOf(req)
 		narrowed.Prefix, c.req = prefix, narrowed

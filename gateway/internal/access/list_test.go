@@ -29,7 +29,7 @@ func TestListRanksAcrossPrefixes(t *testing.T) {
 		for _, l := range page.GetLocks() {
 			names = append(names, l.Name)
 		}
-		if strings.Join(names, " ") != want || page.GetTruncated() != (size < 3) {
+		if strings.Join(names, " ") != want || page.GetTruncated() != (size < 3) || !page.GetRestricted() {
 			t.Errorf("size %d: got %v, %v, want %s", size, page, err, want)
 		}
 	}

@@ -1,8 +1,10 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 	"sync"
 	"sync/atomic"
 
@@ -13,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -120,6 +123,16 @@ func (p *Pass) Blocks(method api.Method, req proto.Message) bool {
 	}
 	r := methodRules[method]
 	return r.audited || r.handler != nil && p.latest.Load().state.enforced
+}
+
+// NameOwners replaces the digest in each lock's min_hold_owner with the name of its identity, if the policy has it.
+func (p *Pass) NameOwners(locks ...*lockv1.DescribeResponse) {
+	for _, l := range locks {
+		if l.GetMinHoldOwner() != "" {
+			digest, _ := strconv.ParseUint(l.MinHoldOwner, 16, 64) // no identity has the digest 0
+			l.MinHoldOwner = cmp.Or(p.latest.Load().state.policy.NameOf(shard.Owner(digest)), l.MinHoldOwner)
+		}
+	}
 }
 
 // Backend executes a permitted call.

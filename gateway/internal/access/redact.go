@@ -159,11 +159,13 @@ func (c call) listLosses(ctx context.Context) (proto.Message, error) {
 		return c.forward(ctx)
 	}
 	return forwardRedacted(ctx, c, func(r *placementv1.ListLossesResponse) *placementv1.ListLossesResponse {
-		out := new(placementv1.ListLossesResponse)
+		out := &placementv1.ListLossesResponse{
+			ExpiriesSinceUnixMs: r.ExpiriesSinceUnixMs, AdminSinceUnixMs: r.AdminSinceUnixMs,
+		}
 		for _, l := range r.Losses {
 			if c.identity.Allows(view, l.Hold.GetName()) {
 				out.Losses = append(out.Losses, &placementv1.Loss{
-					UnixMs: l.UnixMs, Client: l.Client, Session: l.Session, Hold: l.Hold, Holds: 1,
+					UnixMs: l.UnixMs, Client: l.Client, Session: l.Session, Hold: l.Hold, Holds: 1, Kind: l.Kind,
 				})
 			}
 		}

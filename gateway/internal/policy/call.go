@@ -112,7 +112,10 @@ func (c *call) Finish(r *core.Reply, delivered bool) {
 		// The address lets an admin find the host of a holder. The token is a secret, so only the ID is logged.
 		id, _ := sessiontoken.Public(resp.SessionId) // this gateway has minted the token
 		s.sessionLog.Info("session opened", "session", hex.EncodeToString(id[:]), "address", src.caller.Addr)
+	case *lockv1.ListResponse:
+		src.pass.NameOwners(resp.GetLocks()...)
 	case *lockv1.DescribeResponse:
+		src.pass.NameOwners(resp)
 		if delivered && c.Request.(*lockv1.DescribeRequest).GetWaitMs() > 0 {
 			if f := src.pass.CheckAgain(src.ctx, c.method, c.Request); f != nil {
 				r.Response, r.Failure = nil, f

@@ -15,6 +15,8 @@ const maxSteps = 200
 type Graph struct {
 	// Incomplete is set if a lock, a holder or a waiter is missing. That can hide a cycle, but not add one.
 	Incomplete bool
+	// Restricted is set if the reader may not read all names. The graph lacks the other locks.
+	Restricted bool
 
 	locks            []*lockv1.DescribeResponse // sorted by name
 	waits            map[string][]queued        // by session
@@ -70,8 +72,10 @@ type HolderState string
 
 // The states of a holder.
 const (
-	// Running means that the holder waits for no lock in the graph, so the chain ends at its own work.
+	// Running means that the holder waits for no strict lock, so the chain ends at its own work.
 	Running HolderState = "running"
+	// Unknown means that the holder waits for no lock in a graph that is incomplete or restricted.
+	Unknown HolderState = "unknown"
 	// Waiting means that the holder's waits are in the next steps, or were shown earlier.
 	Waiting HolderState = "waiting"
 	// InCycle means that the holder is also an ancestor of the step.
@@ -98,6 +102,8 @@ func (g *Graph) Why(lock *lockv1.DescribeResponse) (steps []Step, truncated bool
 			expand := step.State == "" && len(g.waits[h.Session]) > 0
 			if expand {
 				step.State = Waiting
+			} else if step.State == "" && (g.Incomplete || g.Restricted) {
+				step.State = Unknown
 			} else if step.State == "" {
 				step.State = Running
 			}

@@ -1,14 +1,12 @@
 // Package history keeps the last hour of a cluster's activity in memory: rates, latencies, the load of each shard and
 // lost holds. It derives these figures from successive samples of the cluster's status, so it needs no quorum.
 //
-// Memory is bounded by MaxAge, by the rate of samples and by maxLosses. At one sample every 5 s, an hour takes about
+// Memory is bounded by MaxAge, by the rate of samples and by MaxLosses. At one sample every 5 s, an hour takes about
 // 0.5 MB, plus 40 KB for each node and 6 KB for each busy shard.
 package history
 
 import (
-	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -17,8 +15,7 @@ import (
 
 const (
 	// MaxAge is the period for which samples are retained.
-	MaxAge    = time.Hour
-	maxLosses = 1000
+	MaxAge = time.Hour
 	// maxFirstUptime is the uptime up to which a node's first report counts as the activity of one interval. The first
 	// report of an older process is only the baseline for the next.
 	maxFirstUptime = 15 * time.Second
@@ -26,9 +23,10 @@ const (
 
 // Ring is the history of one cluster. The zero value is empty. It is not safe for concurrent use.
 type Ring struct {
-	samples []sample            // oldest first
-	dropped int                 // the number of samples before samples[0]
-	losses  []*placementv1.Loss // oldest first
+	samples []sample // oldest first
+	dropped int      // the number of samples before samples[0]
+	// The losses that admins caused have their own queue, so that no number of expiries displaces them.
+	expiries, byAdmins lossQueue
 	// baselines has the last report of each node in the map.
 	baselines map[uint64]*baseline
 	gateways  map[gatewayKey]gatewayBaseline
@@ -93,16 +91,14 @@ func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
 		if last.activity != nil || n.UptimeMs <= uint64(maxFirstUptime.Milliseconds()) {
 			s.add(last, n)
 		}
-		recent := n.Activity.RecentLosses
-		fresh := min(increase(last.activity.GetLosses(), n.Activity.Losses), uint64(len(recent)))
-		r.losses = append(r.losses, recent[len(recent)-int(fresh):]...)
+		r.addLosses(s.unixMS, last.activity, n.Activity)
 		baselines[n.Node] = newBaseline(n)
 	}
 	r.baselines = baselines
 	s.failureRate = r.addGateways(st.Gateways)
 
-	slices.SortStableFunc(r.losses, func(a, b *placementv1.Loss) int { return cmp.Compare(a.UnixMs, b.UnixMs) })
-	r.losses = slices.Delete(r.losses, 0, max(len(r.losses)-maxLosses, 0))
+	r.expiries.settle(s.unixMS)
+	r.byAdmins.settle(s.unixMS)
 	r.samples = append(r.samples, s)
 	// The second condition discards the samples that a step of the clock has put in the future.
 	kept := slices.DeleteFunc(r.samples, func(old sample) bool {
@@ -185,14 +181,4 @@ func countLocks(nodes []*placementv1.NodeStatus) (holds, waits uint64) {
 		}
 	}
 	return holds, waits
-}
-
-// Losses returns the retained losses of the locks with the given prefix, newest first. The caller must not modify them.
-func (r *Ring) Losses(prefix string) (losses []*placementv1.Loss) {
-	for _, l := range slices.Backward(r.losses) {
-		if strings.HasPrefix(l.Hold.GetName(), prefix) {
-			losses = append(losses, l)
-		}
-	}
-	return losses
 }

@@ -18,7 +18,9 @@ var start = time.Unix(1_800_000_000, 0)
 func report(uptime time.Duration, term, acquires uint64) *placementv1.NodeStatus {
 	a := &placementv1.NodeActivity{Acquires: acquires, HoldsExpired: acquires / 10, Losses: acquires / 10}
 	for i := a.Losses - min(a.Losses, 64); i < a.Losses; i++ {
-		a.RecentLosses = append(a.RecentLosses, &placementv1.Loss{Hold: &lockv1.LostHold{Name: fmt.Sprint("a/", i)}})
+		a.RecentLosses = append(a.RecentLosses, &placementv1.Loss{
+			Hold: &lockv1.LostHold{Name: fmt.Sprint("a/", i), Token: term<<32 + i},
+		})
 	}
 	return &placementv1.NodeStatus{
 		Node: 1, UptimeMs: uint64(uptime.Milliseconds()), Activity: a,
@@ -61,13 +63,13 @@ func TestRatesAcrossOutageAndRestart(t *testing.T) {
 		t.Errorf("expired holds %v, want %v", expired, want)
 	}
 	var names []string
-	for _, l := range r.Losses("a/") {
+	for _, l := range r.Losses("a/").Losses {
 		names = append(names, l.Hold.Name)
 	}
 	if want := []string{"a/0", "a/3", "a/2", "a/1", "a/0"}; !slices.Equal(names, want) {
 		t.Errorf("losses %v, want %v", names, want)
 	}
-	if other := r.Losses("b/"); len(other) > 0 {
+	if other := r.Losses("b/").Losses; len(other) > 0 {
 		t.Errorf("losses of another prefix: %v", other)
 	}
 }
@@ -124,8 +126,8 @@ func TestBounds(t *testing.T) {
 		n.Replicas[0].Shard = hot
 		r.Add(now, status(n))
 	}
-	if len(r.samples) != int(MaxAge/interval) || len(r.Losses("")) != maxLosses {
-		t.Errorf("%d samples and %d losses are retained", len(r.samples), len(r.Losses("")))
+	if len(r.samples) != int(MaxAge/interval) || len(r.Losses("").Losses) != MaxLosses {
+		t.Errorf("%d samples and %d losses are retained", len(r.samples), len(r.Losses("").Losses))
 	}
 	resp := r.Query(now, m, &placementv1.GetHistoryRequest{WithHeatMap: true})
 	if len(resp.Points) != maxPoints || len(resp.HeatMap) > targetRows+2 {

@@ -59,7 +59,7 @@ func Compile(doc *placementv1.Policy) (*Policy, error) {
 			return nil, fmt.Errorf("identities[%s].%w", id.Name, err)
 		}
 	}
-	p.indexes = indexPatterns(p.matches)
+	p.indexes, p.owners = indexPatterns(p.matches), owners
 	return p, nil
 }
 

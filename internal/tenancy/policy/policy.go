@@ -12,11 +12,13 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
 )
 
 // Policy is a validated policy document. It is immutable. The zero value has no identities.
 type Policy struct {
+	owners     map[shard.Owner]string
 	revoked    *Revocations // nil for none
 	identities []*Identity
 	byName     map[string]*Identity
@@ -36,6 +38,14 @@ func (p *Policy) Identities() []*Identity { return p.identities }
 
 // ByName returns the named identity, or nil.
 func (p *Policy) ByName(name string) *Identity { return p.byName[name] }
+
+// NameOf returns the name of the identity whose sessions have the given owner, or "".
+func (p *Policy) NameOf(owner shard.Owner) string {
+	if owner == shard.OwnerOf(SuperuserName) {
+		return SuperuserName
+	}
+	return p.owners[owner]
+}
 
 // Anonymous returns the identity of clients without a credential, or nil.
 func (p *Policy) Anonymous() *Identity { return p.anonymous }

@@ -42,6 +42,7 @@ type Reporter struct {
 	Vitals   Vitals
 
 	losses      lossLog
+	adminLosses lossLog
 	statusReads statusReads
 }
 
@@ -154,6 +155,7 @@ func (sr *Reporter) readStatus() *placementv1.NodeStatus {
 	lastLeaders := sr.Peers.LastLeaders.UnixMS()
 	a := new(placementv1.NodeActivity)
 	a.Losses, a.RecentLosses = sr.losses.report(time.Now())
+	a.AdminLosses, a.RecentAdminLosses = sr.adminLosses.report(time.Now())
 	s.Activity = a
 	sr.Gateways.AddStatus(s)
 	for _, l := range mb.Workers.Loops {

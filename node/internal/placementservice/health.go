@@ -112,13 +112,15 @@ func (m *healthMonitor) evaluate() {
 	if !m.service.hostsMetaShard() {
 		return
 	}
-	if st, err := m.service.ClusterStatus(m.service.Proc.Ctx, nil); err == nil && m.service.Proc.Ctx.Err() == nil {
+	if st, err := m.service.collectStatus(m.service.Proc.Ctx); err == nil && m.service.Proc.Ctx.Err() == nil {
+		st.Map = placement.WithoutPolicy(st.Map)
 		const unavailable = placementv1.HealthState_HEALTH_STATE_UNAVAILABLE
 		last := m.latest.Swap(m.sample(st))
 		if last != nil && last.State == unavailable && st.Health.State == unavailable {
 			m.unavailable.Add(min(time.Since(last.taken), maxHealthAge).Seconds())
 		}
 		m.service.history.add(time.Now(), st)
+		m.service.mergeLosses(m.service.Proc.Ctx, st)
 	}
 }
 

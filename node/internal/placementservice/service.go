@@ -115,14 +115,19 @@ func (a *Service) WatchMap(
 	}
 }
 
-// ClusterStatus implements PlacementService. Gateways would drop the parts of the map that it omits, and every page of
-// the console makes this call.
+// ClusterStatus implements PlacementService. It omits the losses and the parts of the map that gateways would drop,
+// because every page of the console makes this call.
 func (a *Service) ClusterStatus(
 	ctx context.Context, _ *placementv1.ClusterStatusRequest,
 ) (*placementv1.ClusterStatusResponse, error) {
 	st, err := a.collectStatus(ctx)
 	if err == nil {
 		st.Map = placement.WithoutPolicy(st.Map)
+		for _, n := range st.Nodes {
+			if n.Activity != nil {
+				n.Activity.RecentLosses, n.Activity.RecentAdminLosses = nil, nil
+			}
+		}
 	}
 	return st, err
 }

@@ -110,10 +110,11 @@ func Complete(ctx context.Context, invoke Invoke, st *placementv1.ClusterStatusR
 // and without values. With a positive minAge it skips the locks that cannot be part of a deadlock of that age. It fails
 // only if the locks cannot be listed.
 func Waits(ctx context.Context, invoke Invoke, minAge time.Duration) (*diagnosis.Graph, error) {
-	names, complete, err := listContended(ctx, invoke, minAge)
+	list, err := listContended(ctx, invoke, minAge)
 	if err != nil {
 		return nil, err
 	}
+	names := list.names
 	start, locks := time.Now(), make([]*lockv1.DescribeResponse, len(names))
 	var next, entries atomic.Int64
 	var wg sync.WaitGroup
@@ -135,32 +136,41 @@ func Waits(ctx context.Context, invoke Invoke, minAge time.Duration) (*diagnosis
 	wg.Wait()
 	locks = slices.DeleteFunc(locks, func(l *lockv1.DescribeResponse) bool { return l == nil })
 	g := diagnosis.NewGraph(locks, minAge, time.Since(start))
-	g.Incomplete = g.Incomplete || !complete || len(locks) < len(names)
+	g.Incomplete = g.Incomplete || !list.complete || len(locks) < len(names)
+	g.Restricted = list.restricted
 	return g, nil
 }
 
+// contended is the result of listContended.
+type contended struct {
+	names                []string
+	complete, restricted bool
+}
+
 // listContended returns the names of the locks with waiters. With a positive minAge, the oldest hold must be that old.
-func listContended(ctx context.Context, invoke Invoke, minAge time.Duration) (names []string, complete bool, _ error) {
+func listContended(ctx context.Context, invoke Invoke, minAge time.Duration) (list contended, _ error) {
 	complete, token := true, ""
 	for range maxPages {
 		page, err := call[*lockv1.ListResponse](ctx, invoke, lockv1.LockService_List_FullMethodName,
 			&lockv1.ListRequest{WithWaiters: true, PageToken: token, PageSize: new(uint32(maxLocks))})
 		if err != nil {
-			return nil, false, err
+			return list, err
 		}
+		list.restricted = list.restricted || page.Restricted
 		for _, l := range page.Locks {
 			if minAge > 0 && (len(l.Holders) == 0 || l.Holders[0].HeldForMs < uint64(minAge.Milliseconds())) {
 				continue
 			}
-			if len(names) == maxLocks {
-				return names, false, nil
+			if len(list.names) == maxLocks {
+				return list, nil
 			}
-			names = append(names, l.Name)
+			list.names = append(list.names, l.Name)
 		}
 		complete = complete && len(page.UnreachableShards) == 0
 		if token = page.NextPageToken; token == "" {
-			return names, complete, nil
+			list.complete = complete
+			return list, nil
 		}
 	}
-	return names, false, nil
+	return list, nil
 }

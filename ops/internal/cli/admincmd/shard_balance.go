@@ -17,7 +17,7 @@ func newShardBalance(a app) *cobra.Command {
 		mortise shard balance plan
 		mortise shard balance pause --reason maintenance`,
 		newBalancePlan(a), newBalanceApply(a), newBalancePause(a), newBalanceResume(a),
-		newBalanceSet(a), newBalanceHistory(a))
+		newBalanceSet(a), newBalanceHistory(a), newBalanceLeaders(a))
 	c.Long += cli.ExitCodes(66, 69)
 	return c
 }

@@ -3,6 +3,7 @@ package admincmd
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -135,5 +136,31 @@ those nodes' logs.
 		}
 		return a.Print(cli.Object{"events": events, "leader_node": p.LeaderNode, "leader_uptime_ms": p.LeaderUptimeMs},
 			t)
+	})
+}
+
+func newBalanceLeaders(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "leaders",
+		Short: "Explain why each node leads what it does",
+		Long: cli.Example("mortise shard balance leaders") +
+			`Shows, for each node that leads lock shards, why the balancer leaves those leaders
+there, or when it moves them. Unlike 'mortise shard balance plan', it needs only the
+verb read.
+` + cli.ExitCodes(69),
+	}
+	return a.Query(c, func(ctx context.Context, _ []string) error {
+		r, err := a.Driver.PlacementStatus(ctx, &placementv1.PlacementStatusRequest{ExplainLeaders: true})
+		if err != nil {
+			return err
+		}
+		text := strings.Join(r.Leaders, "\n")
+		if text == "" {
+			text = "the balancer has no explanation yet"
+		}
+		if actor := r.Balance.GetPausedBy(); actor != "" {
+			text += "\nnote: the balancer is paused by " + actor + ", so it does not balance leaders"
+		}
+		return a.Print(cli.Object{"leaders": r.Leaders, "balance": r.Balance}, text)
 	})
 }

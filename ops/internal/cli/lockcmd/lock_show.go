@@ -41,7 +41,9 @@ func lockTable(details bool, locks ...*lockv1.DescribeResponse) *cli.Table {
 		}
 		if len(l.Holders) == 0 {
 			delay := "(lock-delay: "
-			if l.MinHoldToken != 0 {
+			if l.MinHoldOwner != "" {
+				delay = "(minimum hold of " + l.MinHoldOwner + ": "
+			} else if l.MinHoldToken != 0 {
 				delay = "(minimum hold: "
 			}
 			holder := cli.If(l.DelayedMs > 0, delay+cli.Millis(l.DelayedMs)+" left)")

@@ -41,6 +41,9 @@ func (a app) waitGraph(ctx context.Context, minAge time.Duration) (*diagnosis.Gr
 	if err == nil && g.Incomplete {
 		a.Logf("some waits are missing, because there are too many or a shard did not respond")
 	}
+	if err == nil && g.Restricted {
+		a.Logf("you may read only some lock names, so the waits for other locks are missing")
+	}
 	return g, err
 }
 
@@ -81,6 +84,8 @@ or in a cycle. Exits with 66 if the lock is free.
 			switch s.State {
 			case diagnosis.Running:
 				text += indent + "  " + s.Holder.Client + " waits for no lock"
+			case diagnosis.Unknown:
+				text += indent + "  " + s.Holder.Client + " waits for no lock that you can see"
 			case diagnosis.InCycle:
 				text += indent + "  this closes a cycle; see 'mortise lock deadlocks'"
 			}

@@ -3271,7 +3271,10 @@ type DescribeResponse struct {
 	// If delayed_ms is due to a minimum hold, the fencing token of the ended hold, which ForceRelease accepts.
 	MinHoldToken uint64 `protobuf:"varint,10,opt,name=min_hold_token,json=minHoldToken,proto3" json:"min_hold_token,omitempty"`
 	// Unset if the lock is not reserved.
-	Reservation   *Reservation `protobuf:"bytes,11,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Reservation *Reservation `protobuf:"bytes,11,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	// With min_hold_token, the identity that had the ended hold. If the policy no longer has that identity, the 12
+	// hexadecimal digits with which the IDs of its sessions end. Empty without access control.
+	MinHoldOwner  string `protobuf:"bytes,12,opt,name=min_hold_owner,json=minHoldOwner,proto3" json:"min_hold_owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3381,6 +3384,13 @@ func (x *DescribeResponse) GetReservation() *Reservation {
 		return x.Reservation
 	}
 	return nil
+}
+
+func (x *DescribeResponse) GetMinHoldOwner() string {
+	if x != nil {
+		return x.MinHoldOwner
+	}
+	return ""
 }
 
 // Waiter describes one queued acquire.
@@ -3571,7 +3581,9 @@ type ListResponse struct {
 	// responds, the call fails with UNAVAILABLE.
 	UnreachableShards []uint32 `protobuf:"varint,3,rep,packed,name=unreachable_shards,json=unreachableShards,proto3" json:"unreachable_shards,omitempty"`
 	// The request had an order, and more locks match than the page has.
-	Truncated     bool `protobuf:"varint,4,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	Truncated bool `protobuf:"varint,4,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// The caller may read only some of the names with the prefix, and the list omits the others.
+	Restricted    bool `protobuf:"varint,5,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3630,6 +3642,13 @@ func (x *ListResponse) GetUnreachableShards() []uint32 {
 func (x *ListResponse) GetTruncated() bool {
 	if x != nil {
 		return x.Truncated
+	}
+	return false
+}
+
+func (x *ListResponse) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
 	}
 	return false
 }
@@ -4844,7 +4863,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
 	"\await_ms\x18\x04 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
 	"\n" +
-	"\b_wait_ms\"\x98\x03\n" +
+	"\b_wait_ms\"\xbe\x03\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -4858,7 +4877,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aversion\x18\t \x01(\tR\aversion\x12$\n" +
 	"\x0emin_hold_token\x18\n" +
 	" \x01(\x04R\fminHoldToken\x12>\n" +
-	"\vreservation\x18\v \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\x9e\x01\n" +
+	"\vreservation\x18\v \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x12$\n" +
+	"\x0emin_hold_owner\x18\f \x01(\tR\fminHoldOwner\"\x9e\x01\n" +
 	"\x06Waiter\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12)\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x18\n" +
@@ -4877,12 +4897,15 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tpage_size\x18\x03 \x01(\rH\x00R\bpageSize\x88\x01\x01\x120\n" +
 	"\x05order\x18\x04 \x01(\x0e2\x1a.mortise.lock.v1.ListOrderR\x05orderB\f\n" +
 	"\n" +
-	"_page_size\"\xbc\x01\n" +
+	"_page_size\"\xdc\x01\n" +
 	"\fListResponse\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12-\n" +
 	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\x12\x1c\n" +
-	"\ttruncated\x18\x04 \x01(\bR\ttruncated\"h\n" +
+	"\ttruncated\x18\x04 \x01(\bR\ttruncated\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x05 \x01(\bR\n" +
+	"restricted\"h\n" +
 	"\x11CheckTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12)\n" +

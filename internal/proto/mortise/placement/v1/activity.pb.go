@@ -24,6 +24,62 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// LossKind tells what a Loss has ended.
+type LossKind int32
+
+const (
+	// A hold.
+	LossKind_LOSS_KIND_UNSPECIFIED LossKind = 0
+	// ForceRelease ended a minimum hold or a reservation.
+	LossKind_LOSS_KIND_MIN_HOLD    LossKind = 1
+	LossKind_LOSS_KIND_RESERVATION LossKind = 2
+	// TakeOver replaced a reservation.
+	LossKind_LOSS_KIND_TAKE_OVER LossKind = 3
+)
+
+// Enum value maps for LossKind.
+var (
+	LossKind_name = map[int32]string{
+		0: "LOSS_KIND_UNSPECIFIED",
+		1: "LOSS_KIND_MIN_HOLD",
+		2: "LOSS_KIND_RESERVATION",
+		3: "LOSS_KIND_TAKE_OVER",
+	}
+	LossKind_value = map[string]int32{
+		"LOSS_KIND_UNSPECIFIED": 0,
+		"LOSS_KIND_MIN_HOLD":    1,
+		"LOSS_KIND_RESERVATION": 2,
+		"LOSS_KIND_TAKE_OVER":   3,
+	}
+)
+
+func (x LossKind) Enum() *LossKind {
+	p := new(LossKind)
+	*p = x
+	return p
+}
+
+func (x LossKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LossKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_placement_v1_activity_proto_enumTypes[0].Descriptor()
+}
+
+func (LossKind) Type() protoreflect.EnumType {
+	return &file_mortise_placement_v1_activity_proto_enumTypes[0]
+}
+
+func (x LossKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LossKind.Descriptor instead.
+func (LossKind) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_activity_proto_rawDescGZIP(), []int{0}
+}
+
 // NodeActivity has the counters of the shards that a node has led since its process started.
 type NodeActivity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -36,12 +92,15 @@ type NodeActivity struct {
 	// Holds that ended by expiry, and by a forced release or a revocation.
 	HoldsExpired uint64 `protobuf:"varint,4,opt,name=holds_expired,json=holdsExpired,proto3" json:"holds_expired,omitempty"`
 	HoldsForced  uint64 `protobuf:"varint,5,opt,name=holds_forced,json=holdsForced,proto3" json:"holds_forced,omitempty"`
-	// The number of Loss records that the node has created.
+	// The number of lost holds that the node has recorded as a leader.
 	Losses uint64 `protobuf:"varint,6,opt,name=losses,proto3" json:"losses,omitempty"`
-	// The last of those records, oldest first: at most 64, of the last 30 s.
-	RecentLosses  []*Loss `protobuf:"bytes,7,rep,name=recent_losses,json=recentLosses,proto3" json:"recent_losses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The last of those records, oldest first: at most 1,000, of the last 30 s. ClusterStatus omits them.
+	RecentLosses []*Loss `protobuf:"bytes,7,rep,name=recent_losses,json=recentLosses,proto3" json:"recent_losses,omitempty"`
+	// The same for what admins have ended, but recorded by every replica, so that the crash of a leader loses none.
+	AdminLosses       uint64  `protobuf:"varint,8,opt,name=admin_losses,json=adminLosses,proto3" json:"admin_losses,omitempty"`
+	RecentAdminLosses []*Loss `protobuf:"bytes,9,rep,name=recent_admin_losses,json=recentAdminLosses,proto3" json:"recent_admin_losses,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *NodeActivity) Reset() {
@@ -123,20 +182,36 @@ func (x *NodeActivity) GetRecentLosses() []*Loss {
 	return nil
 }
 
-// Loss is a strict hold that ended by expiry, a forced release or a revocation. If a session loses many holds of one
-// shard at once, only the first four are recorded.
+func (x *NodeActivity) GetAdminLosses() uint64 {
+	if x != nil {
+		return x.AdminLosses
+	}
+	return 0
+}
+
+func (x *NodeActivity) GetRecentAdminLosses() []*Loss {
+	if x != nil {
+		return x.RecentAdminLosses
+	}
+	return nil
+}
+
+// Loss is a strict hold that ended by expiry, a forced release or a revocation, or else a reservation or minimum hold
+// that an admin ended while the lock had no holder. If a session loses many holds of one shard at once, only the first
+// four are recorded.
 type Loss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The wall clock of the shard's leader, for display only.
 	UnixMs int64  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	Shard  uint32 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// The holder's client name and SessionInfo.id.
+	// The holder's client name and SessionInfo.id. A reservation has only a client name, and a minimum hold neither.
 	Client  string `protobuf:"bytes,3,opt,name=client,proto3" json:"client,omitempty"`
 	Session string `protobuf:"bytes,4,opt,name=session,proto3" json:"session,omitempty"`
 	// The name is empty if the session had more than 1,024 holds in the shard. seq is not set.
 	Hold *v1.LostHold `protobuf:"bytes,5,opt,name=hold,proto3" json:"hold,omitempty"`
 	// The number of holds that the session lost in the shard at this time, including this one.
-	Holds         uint64 `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
+	Holds         uint64   `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
+	Kind          LossKind `protobuf:"varint,7,opt,name=kind,proto3,enum=mortise.placement.v1.LossKind" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +288,13 @@ func (x *Loss) GetHolds() uint64 {
 	return 0
 }
 
+func (x *Loss) GetKind() LossKind {
+	if x != nil {
+		return x.Kind
+	}
+	return LossKind_LOSS_KIND_UNSPECIFIED
+}
+
 type ListLossesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only locks whose name starts with this.
@@ -260,10 +342,14 @@ func (x *ListLossesRequest) GetPrefix() string {
 
 type ListLossesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Newest first, at most 1,000.
-	Losses        []*Loss `protobuf:"bytes,1,rep,name=losses,proto3" json:"losses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Newest first: at most 1,000 expiries, and 1,000 losses that admins caused.
+	Losses []*Loss `protobuf:"bytes,1,rep,name=losses,proto3" json:"losses,omitempty"`
+	// Expiries before this time may be missing. 0 if the time is unknown.
+	ExpiriesSinceUnixMs int64 `protobuf:"varint,2,opt,name=expiries_since_unix_ms,json=expiriesSinceUnixMs,proto3" json:"expiries_since_unix_ms,omitempty"`
+	// The same for the losses that admins caused.
+	AdminSinceUnixMs int64 `protobuf:"varint,3,opt,name=admin_since_unix_ms,json=adminSinceUnixMs,proto3" json:"admin_since_unix_ms,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ListLossesResponse) Reset() {
@@ -301,6 +387,20 @@ func (x *ListLossesResponse) GetLosses() []*Loss {
 		return x.Losses
 	}
 	return nil
+}
+
+func (x *ListLossesResponse) GetExpiriesSinceUnixMs() int64 {
+	if x != nil {
+		return x.ExpiriesSinceUnixMs
+	}
+	return 0
+}
+
+func (x *ListLossesResponse) GetAdminSinceUnixMs() int64 {
+	if x != nil {
+		return x.AdminSinceUnixMs
+	}
+	return 0
 }
 
 type GetHistoryRequest struct {
@@ -720,7 +820,7 @@ var File_mortise_placement_v1_activity_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\n" +
-	"#mortise/placement/v1/activity.proto\x12\x14mortise.placement.v1\x1a\x1amortise/lock/v1/lock.proto\"\x8c\x02\n" +
+	"#mortise/placement/v1/activity.proto\x12\x14mortise.placement.v1\x1a\x1amortise/lock/v1/lock.proto\"\xfb\x02\n" +
 	"\fNodeActivity\x12\x1a\n" +
 	"\bacquires\x18\x01 \x01(\x04R\bacquires\x12\x16\n" +
 	"\x06queued\x18\x02 \x01(\x04R\x06queued\x12'\n" +
@@ -728,18 +828,23 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\rholds_expired\x18\x04 \x01(\x04R\fholdsExpired\x12!\n" +
 	"\fholds_forced\x18\x05 \x01(\x04R\vholdsForced\x12\x16\n" +
 	"\x06losses\x18\x06 \x01(\x04R\x06losses\x12?\n" +
-	"\rrecent_losses\x18\a \x03(\v2\x1a.mortise.placement.v1.LossR\frecentLosses\"\xac\x01\n" +
+	"\rrecent_losses\x18\a \x03(\v2\x1a.mortise.placement.v1.LossR\frecentLosses\x12!\n" +
+	"\fadmin_losses\x18\b \x01(\x04R\vadminLosses\x12J\n" +
+	"\x13recent_admin_losses\x18\t \x03(\v2\x1a.mortise.placement.v1.LossR\x11recentAdminLosses\"\xe0\x01\n" +
 	"\x04Loss\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
 	"\x06client\x18\x03 \x01(\tR\x06client\x12\x18\n" +
 	"\asession\x18\x04 \x01(\tR\asession\x12-\n" +
 	"\x04hold\x18\x05 \x01(\v2\x19.mortise.lock.v1.LostHoldR\x04hold\x12\x14\n" +
-	"\x05holds\x18\x06 \x01(\x04R\x05holds\"+\n" +
+	"\x05holds\x18\x06 \x01(\x04R\x05holds\x122\n" +
+	"\x04kind\x18\a \x01(\x0e2\x1e.mortise.placement.v1.LossKindR\x04kind\"+\n" +
 	"\x11ListLossesRequest\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\tR\x06prefix\"H\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\"\xac\x01\n" +
 	"\x12ListLossesResponse\x122\n" +
-	"\x06losses\x18\x01 \x03(\v2\x1a.mortise.placement.v1.LossR\x06losses\"h\n" +
+	"\x06losses\x18\x01 \x03(\v2\x1a.mortise.placement.v1.LossR\x06losses\x123\n" +
+	"\x16expiries_since_unix_ms\x18\x02 \x01(\x03R\x13expiriesSinceUnixMs\x12-\n" +
+	"\x13admin_since_unix_ms\x18\x03 \x01(\x03R\x10adminSinceUnixMs\"h\n" +
 	"\x11GetHistoryRequest\x12\x1b\n" +
 	"\twindow_ms\x18\x01 \x01(\x04R\bwindowMs\x12\"\n" +
 	"\rwith_heat_map\x18\x02 \x01(\bR\vwithHeatMap\x12\x12\n" +
@@ -776,7 +881,12 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\n" +
 	"last_shard\x18\x03 \x01(\rR\tlastShard\x12\x14\n" +
 	"\x05rates\x18\x04 \x03(\x02R\x05rates\x12%\n" +
-	"\x0ebusiest_shards\x18\x05 \x03(\rR\rbusiestShardsBQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"\x0ebusiest_shards\x18\x05 \x03(\rR\rbusiestShards*q\n" +
+	"\bLossKind\x12\x19\n" +
+	"\x15LOSS_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12LOSS_KIND_MIN_HOLD\x10\x01\x12\x19\n" +
+	"\x15LOSS_KIND_RESERVATION\x10\x02\x12\x17\n" +
+	"\x13LOSS_KIND_TAKE_OVER\x10\x03BQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_activity_proto_rawDescOnce sync.Once
@@ -790,31 +900,35 @@ func file_mortise_placement_v1_activity_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_activity_proto_rawDescData
 }
 
+var file_mortise_placement_v1_activity_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_mortise_placement_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_mortise_placement_v1_activity_proto_goTypes = []any{
-	(*NodeActivity)(nil),       // 0: mortise.placement.v1.NodeActivity
-	(*Loss)(nil),               // 1: mortise.placement.v1.Loss
-	(*ListLossesRequest)(nil),  // 2: mortise.placement.v1.ListLossesRequest
-	(*ListLossesResponse)(nil), // 3: mortise.placement.v1.ListLossesResponse
-	(*GetHistoryRequest)(nil),  // 4: mortise.placement.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil), // 5: mortise.placement.v1.GetHistoryResponse
-	(*HistoryPoint)(nil),       // 6: mortise.placement.v1.HistoryPoint
-	(*NodePoint)(nil),          // 7: mortise.placement.v1.NodePoint
-	(*HeatRow)(nil),            // 8: mortise.placement.v1.HeatRow
-	(*v1.LostHold)(nil),        // 9: mortise.lock.v1.LostHold
+	(LossKind)(0),              // 0: mortise.placement.v1.LossKind
+	(*NodeActivity)(nil),       // 1: mortise.placement.v1.NodeActivity
+	(*Loss)(nil),               // 2: mortise.placement.v1.Loss
+	(*ListLossesRequest)(nil),  // 3: mortise.placement.v1.ListLossesRequest
+	(*ListLossesResponse)(nil), // 4: mortise.placement.v1.ListLossesResponse
+	(*GetHistoryRequest)(nil),  // 5: mortise.placement.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil), // 6: mortise.placement.v1.GetHistoryResponse
+	(*HistoryPoint)(nil),       // 7: mortise.placement.v1.HistoryPoint
+	(*NodePoint)(nil),          // 8: mortise.placement.v1.NodePoint
+	(*HeatRow)(nil),            // 9: mortise.placement.v1.HeatRow
+	(*v1.LostHold)(nil),        // 10: mortise.lock.v1.LostHold
 }
 var file_mortise_placement_v1_activity_proto_depIdxs = []int32{
-	1, // 0: mortise.placement.v1.NodeActivity.recent_losses:type_name -> mortise.placement.v1.Loss
-	9, // 1: mortise.placement.v1.Loss.hold:type_name -> mortise.lock.v1.LostHold
-	1, // 2: mortise.placement.v1.ListLossesResponse.losses:type_name -> mortise.placement.v1.Loss
-	6, // 3: mortise.placement.v1.GetHistoryResponse.points:type_name -> mortise.placement.v1.HistoryPoint
-	8, // 4: mortise.placement.v1.GetHistoryResponse.heat_map:type_name -> mortise.placement.v1.HeatRow
-	7, // 5: mortise.placement.v1.HistoryPoint.node:type_name -> mortise.placement.v1.NodePoint
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	2,  // 0: mortise.placement.v1.NodeActivity.recent_losses:type_name -> mortise.placement.v1.Loss
+	2,  // 1: mortise.placement.v1.NodeActivity.recent_admin_losses:type_name -> mortise.placement.v1.Loss
+	10, // 2: mortise.placement.v1.Loss.hold:type_name -> mortise.lock.v1.LostHold
+	0,  // 3: mortise.placement.v1.Loss.kind:type_name -> mortise.placement.v1.LossKind
+	2,  // 4: mortise.placement.v1.ListLossesResponse.losses:type_name -> mortise.placement.v1.Loss
+	7,  // 5: mortise.placement.v1.GetHistoryResponse.points:type_name -> mortise.placement.v1.HistoryPoint
+	9,  // 6: mortise.placement.v1.GetHistoryResponse.heat_map:type_name -> mortise.placement.v1.HeatRow
+	8,  // 7: mortise.placement.v1.HistoryPoint.node:type_name -> mortise.placement.v1.NodePoint
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_activity_proto_init() }
@@ -827,13 +941,14 @@ func file_mortise_placement_v1_activity_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_activity_proto_rawDesc), len(file_mortise_placement_v1_activity_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_mortise_placement_v1_activity_proto_goTypes,
 		DependencyIndexes: file_mortise_placement_v1_activity_proto_depIdxs,
+		EnumInfos:         file_mortise_placement_v1_activity_proto_enumTypes,
 		MessageInfos:      file_mortise_placement_v1_activity_proto_msgTypes,
 	}.Build()
 	File_mortise_placement_v1_activity_proto = out.File

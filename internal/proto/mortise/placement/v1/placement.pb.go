@@ -5718,9 +5718,11 @@ func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
 }
 
 type PlacementStatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Requests PlacementStatusResponse.leaders.
+	ExplainLeaders bool `protobuf:"varint,1,opt,name=explain_leaders,json=explainLeaders,proto3" json:"explain_leaders,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PlacementStatusRequest) Reset() {
@@ -5753,6 +5755,13 @@ func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
+func (x *PlacementStatusRequest) GetExplainLeaders() bool {
+	if x != nil {
+		return x.ExplainLeaders
+	}
+	return false
+}
+
 type PlacementStatusResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The meta shard's leader and the time since its election. Node and load information is based on the
@@ -5774,7 +5783,9 @@ type PlacementStatusResponse struct {
 	// Every node of the map, sorted by ID.
 	Nodes []*NodePlacement `protobuf:"bytes,9,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Sorted by ID.
-	Migrations    []*MigrationStatus `protobuf:"bytes,10,rep,name=migrations,proto3" json:"migrations,omitempty"`
+	Migrations []*MigrationStatus `protobuf:"bytes,10,rep,name=migrations,proto3" json:"migrations,omitempty"`
+	// As in PlanBalanceResponse; empty unless requested.
+	Leaders       []string `protobuf:"bytes,11,rep,name=leaders,proto3" json:"leaders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5875,6 +5886,13 @@ func (x *PlacementStatusResponse) GetNodes() []*NodePlacement {
 func (x *PlacementStatusResponse) GetMigrations() []*MigrationStatus {
 	if x != nil {
 		return x.Migrations
+	}
+	return nil
+}
+
+func (x *PlacementStatusResponse) GetLeaders() []string {
+	if x != nil {
+		return x.Leaders
 	}
 	return nil
 }
@@ -8327,8 +8345,9 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\ato_node\x18\x02 \x01(\x04R\x06toNode\"9\n" +
 	"\x16TransferLeaderResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
-	"leaderNode\"\x18\n" +
-	"\x16PlacementStatusRequest\"\xa1\x04\n" +
+	"leaderNode\"A\n" +
+	"\x16PlacementStatusRequest\x12'\n" +
+	"\x0fexplain_leaders\x18\x01 \x01(\bR\x0eexplainLeaders\"\xbb\x04\n" +
 	"\x17PlacementStatusResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
 	"leaderNode\x12(\n" +
@@ -8343,7 +8362,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"migrations\x18\n" +
 	" \x03(\v2%.mortise.placement.v1.MigrationStatusR\n" +
-	"migrations\"\xc5\x01\n" +
+	"migrations\x12\x18\n" +
+	"\aleaders\x18\v \x03(\tR\aleaders\"\xc5\x01\n" +
 	"\x0fMigrationStatus\x12=\n" +
 	"\tmigration\x18\x01 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\tR\x04step\x12\x1f\n" +

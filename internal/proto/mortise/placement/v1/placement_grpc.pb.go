@@ -76,8 +76,8 @@ type PlacementServiceClient interface {
 	// GetHistory returns the rates, latencies and shard loads of the last hour. Each node with a replica of the meta
 	// shard samples them every 5 s and keeps them in memory. The call needs one of those nodes, but no quorum.
 	GetHistory(ctx context.Context, in *GetHistoryRequest, opts ...grpc.CallOption) (*GetHistoryResponse, error)
-	// ListLosses returns the last holds that expired or that an admin ended, from the same samples. It is a
-	// diagnostic aid, and omits some holds when many are lost at once.
+	// ListLosses returns the last holds that expired or that an admin ended, from the same samples. The response
+	// tells how far back the list reaches.
 	ListLosses(ctx context.Context, in *ListLossesRequest, opts ...grpc.CallOption) (*ListLossesResponse, error)
 	// TransferLeader transfers a shard's leadership to the voter on the given node. A lease checkpoint
 	// preserves the remaining lease times of sessions that have stopped renewing.
@@ -463,8 +463,8 @@ type PlacementServiceServer interface {
 	// GetHistory returns the rates, latencies and shard loads of the last hour. Each node with a replica of the meta
 	// shard samples them every 5 s and keeps them in memory. The call needs one of those nodes, but no quorum.
 	GetHistory(context.Context, *GetHistoryRequest) (*GetHistoryResponse, error)
-	// ListLosses returns the last holds that expired or that an admin ended, from the same samples. It is a
-	// diagnostic aid, and omits some holds when many are lost at once.
+	// ListLosses returns the last holds that expired or that an admin ended, from the same samples. The response
+	// tells how far back the list reaches.
 	ListLosses(context.Context, *ListLossesRequest) (*ListLossesResponse, error)
 	// TransferLeader transfers a shard's leadership to the voter on the given node. A lease checkpoint
 	// preserves the remaining lease times of sessions that have stopped renewing.
