@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -93,6 +94,35 @@ func TestInitValidatesArguments(t *testing.T) {
 	if _, err := c.nodes[0].placement.ClusterStatus(t.Context(),
 		nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), health.AwaitsInit) {
 		t.Errorf("the status of an idle node: %v", err)
+	}
+}
+
+// Gossip has no room for these addresses, so the init does not know them.
+func TestLongGatewayAddressesReachTheMap(t *testing.T) {
+	t.Parallel()
+	host := strings.Repeat("long.", 48) + "test"
+	c := newTestClusterOf(t, 3, func(_ int, cfg *Config) {
+		cfg.GatewayAddress, cfg.HTTPAddress = host+":7420", host+":7421"
+	})
+	c.init(1)
+	c.eventually("the map has the addresses", func() bool {
+		return !slices.ContainsFunc(c.nodes[0].maps.Get().Nodes, func(n *placementv1.Node) bool {
+			return n.GatewayAddress != host+":7420" || n.HttpAddress != host+":7421"
+		})
+	})
+}
+
+func TestInitRejectsMissingRegion(t *testing.T) {
+	t.Parallel()
+	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
+		if i == 2 {
+			cfg.Region, cfg.RegionIsDefault = "main", true
+		}
+	})
+	c.allJoined()
+	_, err := c.nodes[0].placement.Init(t.Context(), &placementv1.InitRequest{})
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "region is not set on n3") {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -147,7 +147,7 @@ func Start(cfg Config) (*Gossip, error) {
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
 	g.strangers, g.onMessage, g.onSighting = map[string]stranger{}, cfg.OnMessage, cfg.OnSighting
 	if !cfg.Self.fits() {
-		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use a shorter address, region or zone",
+		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use a shorter address or zone",
 			cfg.Self.Name, memberlist.MetaMaxSize)
 	}
 	bind, advertise, err := resolveAddresses(cfg)

@@ -95,8 +95,8 @@ func (c *IdentityChecker) CheckRegion(m *placementv1.Map) error {
 	cfg := &c.Proc.Config
 	id, _ := c.Storage.Log.Identity()
 	if self := placement.KnownNode(m, id.NodeID); self != nil && self.Region != cfg.Region {
-		return fmt.Errorf("data directory %s belongs to node %s in region %s, but region is now %s: start the node "+
-			"with region: %[3]s; to change its region after that, %[5]s", cfg.DataDir, self.Name, self.Region,
+		return fmt.Errorf("data directory %s belongs to node %s in region %s, but region is now %s: set region: %[3]s "+
+			"and start it; to change its region after that, %[5]s", cfg.DataDir, self.Name, self.Region,
 			cfg.Region, placement.RegionChangeSteps(self.Name, cfg.Region))
 	}
 	return nil
