@@ -153,6 +153,21 @@ func TestMetaShardSpansAddedRegion(t *testing.T) {
 	}
 }
 
+// The meta shard's quorum would depend on the new region if a live replica moved there while another replica is down.
+func TestMetaShardKeepsLiveReplicasWhileOneIsDown(t *testing.T) {
+	for _, down := range []uint64{2, 3} {
+		c := cluster{nodes: 3, shards: 1, silent: map[uint64]time.Duration{down: 110 * time.Second}}
+		c.lead = func(*placementv1.Shard) uint64 { return 1 }
+		m := c.state(t, 0).Map
+		m.Nodes = append(m.Nodes, &placementv1.Node{Id: m.NextNodeId, Name: "u", Region: "us", State: m.Nodes[0].State})
+		m.NextNodeId++
+		moves := Make(c.watch(t, m, 2*time.Minute)).Moves
+		if len(moves) != 1 || placement.ReplicaByID(m.Shards[0], moves[0].Leave[0]).Node != down {
+			t.Errorf("got %+v, want only the replica of node %d to move", moves, down)
+		}
+	}
+}
+
 // TestShrinkNeedsLeadersAgreement silences two of five nodes, which at first only the placement driver misses.
 func TestShrinkNeedsLeadersAgreement(t *testing.T) {
 	c := cluster{nodes: 5, shards: 1, silent: map[uint64]time.Duration{4: 0, 5: 0}, silentReplicate: true}

@@ -3,6 +3,8 @@ package planner
 import (
 	"math"
 	"slices"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // spread moves replicas out of any zone or region whose failure would cost a shard its quorum.
@@ -58,8 +60,11 @@ func (ps *planState) spreadMeta() {
 	for _, n := range members {
 		count[n.Region]++
 	}
+	// While a replica is down, the quorum must not come to depend on a node that has only just joined.
+	unready := func(r *placementv1.Replica) bool { return !ps.nodes[ps.nodeIndex[r.Node]].ready }
+	degraded := slices.ContainsFunc(s.Replicas, unready)
 	for i, r := range s.Replicas {
-		if r.Node == ps.nodes[s.leader].Id {
+		if r.Node == ps.nodes[s.leader].Id || degraded && !unready(r) {
 			continue
 		}
 		fewer := func(n *node) bool { return count[n.Region]+2 <= count[members[i].Region] }
