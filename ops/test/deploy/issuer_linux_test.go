@@ -47,7 +47,6 @@ func startAPIServer(t *testing.T) apiServer {
 		"--service-account-key-file", "accounts.key", "--service-account-signing-key-file", "accounts.key",
 		"--external-hostname", "localhost")
 	cluster.Eventually(t, time.Minute, "the API server", func() error {
-		time.Sleep(time.Second) // each call starts a process
 		_, err := s.kubectl("get --raw /readyz")
 		return err
 	})
@@ -122,9 +121,8 @@ func TestKubernetesIssuer(t *testing.T) {
 	must(t, err)
 	apply(fmt.Sprintf("%s\n    ca: %q", api.url, ca))
 	await(asPod, with, "lock run payouts/7 -- echo held by the pod", "held by the pod\n")
-	for _, line := range []string{"lock show payouts/7", "lock run --timeout 2s payouts/7 -- true"} {
-		await(asPod, without, line, "HTTP 403", "auth.issuer_token_file", hint)
-	}
+	await(asPod, without, "lock show payouts/7", "HTTP 403", "auth.issuer_token_file", hint)
+	await(asPod, without, "lock run --timeout 2s payouts/7 -- true", "payouts/7: the signing keys", "HTTP 403", hint)
 	cluster.Eventually(t, time.Minute, "the finding", func() error {
 		cluster.CLI(t, append(asPod, "MORTISE_ENDPOINTS="+without.GRPC), "lock", "show", "payouts/7")
 		out, _, _ := cluster.CLI(t, admin, "cluster", "diagnose")

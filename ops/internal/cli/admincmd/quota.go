@@ -109,7 +109,7 @@ effect within about a second. It ends no session, hold or wait.
 			return nil
 		})
 	}
-	count(&values.Rate, "rate", "acquires, reads and new sessions per second")
+	count(&values.Rate, "rate", "acquires and new sessions per second; limits reads separately")
 	count(&values.Burst, "burst", "operations admitted at once after an idle period (default: the rate)")
 	count(&values.Sessions, "sessions", "open sessions; only for a client")
 	count(&values.Holds, "holds", "locks that are held or awaited")

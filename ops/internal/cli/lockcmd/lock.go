@@ -468,7 +468,8 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		if cli.SimplifyTransportError(detail) == cli.TimedOut && healthErr != nil {
 			detail, cause = cli.RPCText(healthErr), healthErr
 		}
-		responded := mortise.Reason(err) != "" // only gateways set a reason
+		// Only gateways set a reason.
+		responded := mortise.Reason(err) != "" || reason.FromError(cause) == reason.IssuerUnavailable
 		if cli.SimplifyTransportError(detail) == cli.TimedOut && healthErr == nil {
 			if shardCause := a.shardUnavailableCause(name); shardCause != "" {
 				detail, responded = shardCause, true
