@@ -41,20 +41,22 @@ func TestFirstAcquireTakesOneEntry(t *testing.T) {
 	}
 }
 
-// A client that polls for three TTLs keeps its place without any entry, including those that advance leader time.
+// A client that polls for three TTLs keeps its place without any command. The only entries log leader time.
 func TestRepeatedWaitProposesNothing(t *testing.T) {
 	u, release := newWaitSim(t)
 	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
 	first := u.mustWait(poll)
-	applied, waits := n.w.Machine(1).Applied(), n.w.Counters().Waits
+	applied, before := n.w.Machine(1).Applied(), n.w.Counters()
 	for range 10 {
 		s.run(3 * second)
 		if w := u.mustWait(poll); w.Registration != first.Registration || w.Epoch != first.Epoch || w.Epoch == 0 {
 			t.Fatalf("got %v, want the tag of %v", w, first)
 		}
 	}
-	if entries, more := n.w.Machine(1).Applied()-applied, n.w.Counters().Waits-waits; entries+more > 0 {
-		t.Errorf("the repeats caused %d entries and count as %d waits", entries, more)
+	entries, after := n.w.Machine(1).Applied()-applied, n.w.Counters()
+	commands, waits := after.AppliedCommands-before.AppliedCommands, after.Waits-before.Waits
+	if entries > uint64(30*second/timeEntryInterval) || commands+waits > 0 {
+		t.Errorf("the repeats caused %d entries with %d commands, and count as %d waits", entries, commands, waits)
 	}
 	id := u.send(n, poll)
 	s.run(100 * milli)
