@@ -310,7 +310,7 @@ func (f *fixture) testForceRelease(t *testing.T) {
 	f.awaitText(t, "#hold", "already ended")
 	f.fill(t, "reason", "again")
 	f.click(t, "main form button")
-	f.expectError(t, "400")
+	f.awaitText(t, "#released", "has ended")
 	check(t, next.Check(t.Context()))
 }
 

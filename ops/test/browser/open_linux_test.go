@@ -41,6 +41,7 @@ func TestOpenPages(t *testing.T) {
 			evaluate[bool](t, p.tabs[v.page], `window.original = true`)
 		}
 	}
+	p.awaitState(t, "healthy") // the start of the windows can make the nodes late
 	before := p.compare(t)
 
 	node := f.cluster.Servers[1]
