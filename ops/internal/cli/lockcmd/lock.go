@@ -468,8 +468,10 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		if cli.SimplifyTransportError(detail) == cli.TimedOut && healthErr != nil {
 			detail, cause = cli.RPCText(healthErr), healthErr
 		}
-		// Only gateways set a reason.
-		responded := mortise.Reason(err) != "" || reason.FromError(cause) == reason.IssuerUnavailable
+		responded := mortise.Reason(err) != "" // only gateways set a reason
+		if reason.FromError(cause) == reason.IssuerUnavailable {
+			detail, responded = cli.SimplifyTransportError(detail), true
+		}
 		if cli.SimplifyTransportError(detail) == cli.TimedOut && healthErr == nil {
 			if shardCause := a.shardUnavailableCause(name); shardCause != "" {
 				detail, responded = shardCause, true
