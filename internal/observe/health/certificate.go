@@ -10,14 +10,21 @@ import (
 
 // MissingHost returns the host of a node's gateway address if the node's certificate is not valid for that host, and
 // otherwise "". If no node's certificate is valid for its own gateway, clients must be verifying another name, such as
-// the name of a load balancer, and no host is missing.
+// the name of a load balancer, and no host is missing. Nor is a host missing while the nodes run different builds,
+// which may report different hosts for one certificate: an upgrade waits for a healthy cluster after each node.
 func (c *Cluster) MissingHost(n *placementv1.Node) string {
 	host, valid := c.gatewayHost(n)
 	validForOwnHost := func(o *placementv1.Node) bool {
 		_, valid := c.gatewayHost(o)
 		return valid
 	}
-	if host == "" || valid || !slices.ContainsFunc(c.m.Nodes, validForOwnHost) {
+	otherBuild := func(o *placementv1.Node) bool {
+		own, other := c.nodes[n.Id], c.nodes[o.Id]
+		return other.GetReachable() &&
+			(other.Version != own.Version || other.MaxClusterVersion != own.MaxClusterVersion)
+	}
+	if host == "" || valid || !slices.ContainsFunc(c.m.Nodes, validForOwnHost) ||
+		slices.ContainsFunc(c.m.Nodes, otherBuild) {
 		return ""
 	}
 	return host

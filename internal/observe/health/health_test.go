@@ -117,6 +117,16 @@ func TestEvaluate(t *testing.T) {
 		}, "DEGRADED serving; 1 of 3 nodes are not ready: n2 (its certificate is not valid for 10.0.0.2)"},
 		{"certificate without hosts", func(f fixture) { f.certify(1, "n1.test", "n1.test"); f.certify(2, "n2.test") },
 			"DEGRADED serving; 1 of 3 nodes are not ready: n2 (its certificate is not valid for n2.test)"},
+		{"upgrade, in which builds report different hosts", func(f fixture) {
+			f.certify(1, "n1.test", "n1.test")
+			f.certify(2, "n2.test")
+			f.nodes[0].Version = "v2"
+		}, healthy},
+		{"upgrade between builds without a version", func(f fixture) {
+			f.certify(1, "n1.test", "n1.test")
+			f.certify(2, "n2.test")
+			f.nodes[0].MaxClusterVersion = 2
+		}, healthy},
 		{"other spellings of a host", func(f fixture) {
 			f.certify(1, "10.0.0.1", "10.0.0.1")
 			f.certify(2, "N2.locks.test", "*.locks.test")
