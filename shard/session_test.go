@@ -197,15 +197,15 @@ func TestReleaseWithoutRegistration(t *testing.T) {
 	check("request ID after an expiry", requestID(1), foreign+1, StatusSessionEnded)
 }
 
-// A numbered poll never times out. Its shard logs leader time, for the age of the wait, only until the grant.
-func TestNumberedPollHasNoTimeout(t *testing.T) {
+// A numbered poll must not keep its shard logging leader time as often as a timeout does.
+func TestNumberedPollHasNoTimer(t *testing.T) {
 	p := newPair(t, Limits{})
 	release, poll := p.src.occupy("x"), pollOf(numbered(1), "x")
 	check := func(desc string, r *rig) {
 		t.Helper()
 		r.time += LeaderTime(2 * MaxWait)
 		due := slices.DeleteFunc(r.m.Due(r.time, 10), func(c Command) bool { return c.Kind == KindDropIdle })
-		if len(due) > 0 || r.m.HasClientTimers() != (r.m.Stats().Waits > 0) {
+		if len(due) > 0 || r.m.HasClientTimers() {
 			t.Errorf("%s: %v is due, client timers: %v", desc, due, r.m.HasClientTimers())
 		}
 	}

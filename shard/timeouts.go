@@ -56,14 +56,20 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 	return out
 }
 
-// HasClientTimers reports whether a wait's timeout or age, a lock-delay with waiters, an uncollected grant, a minimum
-// hold or a checkpoint may depend on leader time advancing. Idle timers are excluded, so that a shard without waiters
-// writes no entries for its idle sessions.
+// HasClientTimers reports whether a wait timeout, a lock-delay with waiters, an uncollected grant, a minimum hold or a
+// checkpoint may depend on leader time advancing. Idle timers are excluded, so that a shard with only idle sessions
+// writes no entries.
 func (m *Machine) HasClientTimers() bool {
-	_, wait := m.waitTimers.first()
+	w, wait := m.waitTimers.first()
 	_, delay := m.delayTimers.first()
 	_, grant := m.uncollected.first()
-	return wait || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0 || m.numCheckpoints > 0
+	return wait && w.at != never || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0 || m.numCheckpoints > 0
+}
+
+// HasWaiters reports whether an acquire waits for a lock that is not frozen.
+func (m *Machine) HasWaiters() bool {
+	_, wait := m.waitTimers.first()
+	return wait
 }
 
 // NextDue returns the earliest time at which Due may return a command, or false if no timer is set. It is

@@ -56,7 +56,8 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 
 		electedTerm: r.group.Term, storedAtElection: r.stored, predecessor: r.lastLeader, plannedTerm: r.plannedTerm,
 
-		proposer: proposer{termEnv: t, lastProposed: r.now, budget: newQueueBudget(limits.PendingBytes)},
+		proposer: proposer{termEnv: t, lastProposed: r.now, lastWait: r.now,
+			budget: newQueueBudget(limits.PendingBytes)},
 		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,
 			waiters: map[waitKey][]waiter{}, streams: map[shard.Registration]StreamID{}},
 		leases: lessor{termEnv: t, proposer: &l.proposer, reads: &l.reads, responder: &l.responder, stats: &l.stats,
@@ -177,6 +178,9 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 
 // complete routes a command's result to the component or client that issued it.
 func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
+	if res.State == shard.AcquireWaiting || o.kind == shard.KindActivate {
+		l.proposer.waitApplied()
+	}
 	switch o.kind {
 	case shard.KindRaiseToken:
 	case shard.KindExpire:

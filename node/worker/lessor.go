@@ -167,7 +167,7 @@ func (ls *lessor) suspend(reg shard.Registration) {
 // returns false if raft drops an entry.
 func (ls *lessor) prepareTransfer() bool {
 	ls.checkpoints.proposeClears()
-	if ls.m.HasClientTimers() && !ls.checkpoints.proposeEntry(nil) {
+	if ls.proposer.nextTimeEntry() != 0 && !ls.checkpoints.proposeEntry(nil) {
 		return false
 	}
 	return ls.checkpoints.record(ls.table.Late(int64(ls.now), int64(timeEntryInterval)))

@@ -14,6 +14,9 @@ const (
 	// timeEntryInterval is how often an idle leader logs its leader time while the state machine has a
 	// timeout or a checkpoint. It bounds the elapsed time that a failover forgets.
 	timeEntryInterval = 5 * time.Second
+	// waitAgeDivisor bounds the share of a long wait's age that a failover forgets. A standby can wait for months, so
+	// the interval between its shard's entries grows with the age of the wait.
+	waitAgeDivisor = 20
 	// maxTimerCommands bounds the commands for due state machine timers that are in flight at once.
 	maxTimerCommands = 1024
 	// maxEnqueueDelay is how long acquires that can only join a lock's queue wait to share an entry. This
@@ -44,6 +47,7 @@ type proposer struct {
 
 	raised       shard.Token // of the last KindRaiseToken proposed in this term
 	lastProposed Time
+	lastWait     Time // no wait in the shard is younger
 	delayedUntil Time // see delayEnqueues; 0 if the queue is not delayed
 }
 
@@ -184,17 +188,32 @@ func (p *proposer) enqueueTimers() {
 
 func (p *proposer) timerApplied() { p.pendingTimers-- }
 
+// waitApplied notes that a command may have added a wait to the shard.
+func (p *proposer) waitApplied() { p.lastWait = p.now }
+
 // entryDue reports whether an entry is needed regardless of client commands.
 func (p *proposer) entryDue() bool {
-	return len(p.internal) > 0 || p.ready && p.now-p.lastProposed >= timeEntryInterval && p.m.HasClientTimers()
+	if len(p.internal) > 0 {
+		return true
+	}
+	at := p.nextTimeEntry()
+	return p.ready && at != 0 && at <= p.now
+}
+
+// nextTimeEntry returns the time at which an idle leader must log its leader time, or 0.
+func (p *proposer) nextTimeEntry() Time {
+	switch {
+	case p.m.HasClientTimers():
+		return p.lastProposed + timeEntryInterval
+	case p.m.HasWaiters():
+		return p.lastProposed + max(timeEntryInterval, (p.lastProposed-p.lastWait)/waitAgeDivisor)
+	}
+	return 0
 }
 
 // nextDeadline returns the next time at which a proposal becomes due, or 0.
 func (p *proposer) nextDeadline() Time {
-	at := p.delayedUntil
-	if p.m.HasClientTimers() {
-		at = earliest(at, p.lastProposed+timeEntryInterval)
-	}
+	at := earliest(p.delayedUntil, p.nextTimeEntry())
 	if due, ok := p.m.NextDue(); ok && p.pendingTimers == 0 {
 		at = earliest(at, max(p.clock.nodeTime+Time(due-p.clock.base), 1))
 	}

@@ -169,3 +169,41 @@ func TestAgeOfWaitSurvivesFailover(t *testing.T) {
 		t.Errorf("got the queue %v after a wait of 96 s", q)
 	}
 }
+
+// A standby can wait for months, and must not keep its shard awake.
+func TestLongWaitLogsTimeRarely(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	old := s.waitLeader(1)
+	s.client(1, 600_000).mustAcquire("x")
+	wait := func() {
+		c := s.client(1, 600_000)
+		c.mustWait(c.nextPoll("x"))
+	}
+	wait()
+	s.run(300 * second)
+	if n := s.entriesDuring(func() { s.run(200 * second) }); n > 11 {
+		t.Errorf("%d entries in 200 s, after a wait of 300 s", n)
+	}
+	wait()
+	s.run(32 * second)
+	old.crash()
+	s.waitLeader(1)
+	q := s.describeNow("x").GetQueue()
+	if len(q) != 2 || Time(q[1].WaitingMs)*milli < 32*second-timeEntryInterval {
+		t.Errorf("got the queue %v, whose second waiter has waited for 32 s", q)
+	}
+}
+
+func TestAgeOfLongWaitSurvivesFailover(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	old := s.waitLeader(1)
+	s.client(1, 600_000).mustAcquire("x")
+	c := s.client(1, 600_000)
+	c.mustWait(c.nextPoll("x"))
+	s.run(500 * second)
+	old.crash()
+	s.waitLeader(1)
+	if q := s.describeNow("x").GetQueue(); len(q) != 1 || q[0].WaitingMs < 475_000 {
+		t.Errorf("got the queue %v after a wait of 500 s", q)
+	}
+}
