@@ -11,7 +11,7 @@ const (
 	defaultWindow = 4
 	// maxBacklogSlots bounds window.backlogSlots.
 	maxBacklogSlots = 8
-	slotTime      = 2 * time.Second
+	slotTime        = 2 * time.Second
 )
 
 // A window counts the calls that have a slot, and queues the calls that wait for a slot.

@@ -29,9 +29,10 @@ final class TextFile {
                 throw new IOException(file + " is larger than the limit of " + size);
             }
             return new String(content, UTF_8);
-        } catch (NoSuchFileException | AccessDeniedException e) { // their message is only the path
-            String cause = e instanceof NoSuchFileException ? " does not exist" : " is not readable";
-            throw new IOException(file + cause, e);
+        } catch (NoSuchFileException e) { // the message of these exceptions is only the path
+            throw new IOException(file + " does not exist", e);
+        } catch (AccessDeniedException e) {
+            throw new IOException(file + " is not readable", e);
         }
     }
 }
