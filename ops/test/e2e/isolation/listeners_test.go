@@ -253,8 +253,8 @@ func (c *isolationCluster) sendAnonymously(t *testing.T) {
 	}
 
 	var headers []byte
-	for i := 0; len(headers) < 60<<10; i++ {
-		headers = fmt.Appendf(headers, "%x:\r\n", i)
+	for i := range http.DefaultMaxHeaderValueCount - 1 { // net/http rejects more headers at once
+		headers = fmt.Appendf(headers, "%x: %0115d\r\n", i, 0)
 	}
 	const encryptedMessage, stateBytes = 10, 16 << 20 // memberlist reads the whole message before it decrypts
 	state := binary.BigEndian.AppendUint32([]byte{encryptedMessage}, stateBytes)
