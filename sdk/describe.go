@@ -128,7 +128,7 @@ func (c *Client) Watch(ctx context.Context, name string) iter.Seq2[LockInfo, err
 	}
 }
 
-// listPageSize is the largest page that the service returns. Each page costs a scan of every shard.
+// listPageSize is the largest page that the service returns. Each page costs a request to every shard.
 const listPageSize = 1000
 
 // List yields the strict locks in use whose names start with prefix, in name order. The prefix is relative to the

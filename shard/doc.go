@@ -153,4 +153,7 @@
 // position and the nearer end of the queue. Ending a registration is linear in its waits, contended holds and frozen
 // acquires, plus at most MaxLostListed lost holds. A freeze or an import scans all lock records, at about 10 ms per
 // million. An import and a purge also take about 1 µs per hold.
+//
+// A lock that outlasts about a thousand newer locks is inserted into the order of names, in O(log n). [Listing] has the
+// cost of reading that order.
 package shard

@@ -313,6 +313,7 @@ func (k *checker) totals() {
 		{"acquires by id", k.records + k.numRetained, m.byID.Len()},
 		{"acquires", k.records + k.numRetained, m.acqs.Len()},
 		{"names", k.byName, m.byName.Len()},
+		{"ordered names", k.byName, m.inNameOrder.Len()},
 		{"lock records", k.byName, m.locks.Len()},
 		{"lock extensions", k.exts, m.exts.Len()},
 		{"queues", k.queues, len(m.queues)},

@@ -44,6 +44,7 @@ func (m *Machine) addLock(name string, hash uint64) uint32 {
 		cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: h32, hashTop: uint8(hash >> 56),
 	}
 	m.byName.Insert(h32, h)
+	m.inNameOrder.Insert(h)
 	return h
 }
 
@@ -54,6 +55,7 @@ func (m *Machine) removeLock(h uint32) {
 		m.dropExt(l.ext)
 	}
 	m.byName.Remove(l.hash, h)
+	m.inNameOrder.Remove(h)
 	m.names.Remove(l.cell, l.length)
 	m.locks.Remove(&m.cow, h)
 }

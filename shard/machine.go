@@ -17,9 +17,10 @@ type Machine struct {
 
 	// Indexes and timers are derived from the state and rebuilt on restore.
 	indexKey     indexhash.Key
-	byName       slab.Index // locks
-	byID         slab.Index // acquires, by registration and AcquireID
-	byToken      slab.Index // shared and counted holds, and cached results of holds with a request ID
+	byName       slab.Index   // locks
+	inNameOrder  slab.Ordered // locks; only listings read it
+	byID         slab.Index   // acquires, by registration and AcquireID
+	byToken      slab.Index   // shared and counted holds, and cached results of holds with a request ID
 	regBySession map[SessionID]uint32
 	regByNumber  map[Registration]uint32
 	tombstoneOf  map[SessionID]uint32
@@ -88,6 +89,7 @@ func newMachine() *Machine {
 	}
 	m.names = new(slab.Strings)
 	m.byName, m.byID, m.byToken = slab.NewIndex(), slab.NewIndex(), slab.NewIndex()
+	m.inNameOrder = slab.NewOrdered(func(h uint32) []byte { return m.nameOf(m.locks.At(h)) })
 	return m
 }
 

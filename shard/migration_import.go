@@ -67,7 +67,11 @@ func (m *Machine) importChunk(h *Migration, res *Result) {
 	}
 }
 
-func newSpanLoader() *loader { return &loader{m: newMachine(), span: true} }
+func newSpanLoader() *loader {
+	m := newMachine()
+	m.inNameOrder.BeginLoad() // a span is never listed, so its names need no order
+	return &loader{m: m, span: true}
+}
 
 // chunk restores an import chunk, which is a format byte followed by snapshot records.
 func (l *loader) chunk(data string) error {

@@ -172,7 +172,7 @@ func (m *Machine) Stats() Stats {
 	b := m.locks.Bytes(20) + m.exts.Bytes(64) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
 		m.regs.Bytes(200) + m.tombstones.Bytes(88) + m.names.Bytes() + m.options.Bytes(64) + m.valueBytes +
 		m.ReservedValueBytes() + int(m.numTombstones)*128 + int(m.numRegs)*64 +
-		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
+		m.byName.Bytes() + m.inNameOrder.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()
 	return Stats{Holds: m.numHolds, Waits: m.numWaits, Registrations: m.numRegs, Bytes: uint64(b)}
 }

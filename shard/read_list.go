@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"container/heap"
+	"maps"
 	"math"
 	"slices"
 )
@@ -20,9 +21,11 @@ const (
 	ByWaiters
 )
 
-// Listing is an incremental scan for one page of locks with a prefix. There is no ordered index, to save
-// memory per lock, so each page scans all lock records, at tens of milliseconds per million. Locks created or
-// freed during the scan may be missed.
+// Listing is an incremental scan for one page of locks with a prefix. Locks created or freed during the scan may be
+// missed.
+//
+// A scan in name order starts at the first name of its page and stops after the last name, so all pages together visit
+// each lock with the prefix about once. A scan in another order visits all locks with the prefix.
 type Listing struct {
 	// WithWaiters restricts the scan to the locks that have waiters. Set it before the first scan.
 	WithWaiters bool
@@ -33,13 +36,39 @@ type Listing struct {
 	// Order selects which locks come first. Only ByName has further pages.
 	Order Order
 
-	prefix, after []byte
-	max           int
-	next          uint32 // handle of the next lock record to scan
-	searched      int    // holds and waits that were compared with Session
-	top           listedHeap
-	more          bool
+	prefix []byte
+	after  []byte // a scan of the ordered index advances it
+	max    int
+
+	source     listSource
+	candidates []uint32 // for fromCandidates: the lock records that are left to visit
+	next       uint32   // for fromTable: the next lock record to visit
+	scanned    int
+	top        listedHeap
+	more       bool
 }
+
+// listSource is where a Listing finds its locks.
+type listSource uint8
+
+const (
+	notStarted listSource = iota
+	fromIndex
+	// fromCandidates serves a filter that few locks match. A scan of the index would have to skip all other locks.
+	fromCandidates
+	// fromTable serves a scan that must visit most locks in any case. The table is several times faster to read in the
+	// order of its records than in the order of names.
+	fromTable
+)
+
+const (
+	// maxCandidates bounds the locks of fromCandidates, because every page visits all of them.
+	maxCandidates = 4096
+	// minTableShare is the percentage of the locks from which fromTable is faster than fromIndex.
+	minTableShare = 20
+	// placeCost is the work of inserting a lock into the ordered index, in visited records.
+	placeCost = 8
+)
 
 // listedLock is a lock's position in a listing.
 type listedLock struct {
@@ -90,8 +119,8 @@ func NewListing(prefix, after string, pageSize int) *Listing {
 	return &Listing{prefix: []byte(prefix), after: []byte(after), max: pageSize, next: 1}
 }
 
-// ScanListing advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
-// use the same machine.
+// ScanListing advances x by about limit records and reports whether the scan is complete. All calls for x must use the
+// same machine.
 func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 	var reg uint32
 	if x.Session != nil {
@@ -100,44 +129,99 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 			return true
 		}
 	}
-	for ; x.next < m.locks.End() && limit > 0; limit-- {
-		l := m.locks.At(x.next)
-		x.next++
-		if l.length == 0 || x.WithWaiters && (l.ext == none || m.exts.At(l.ext).waiters == 0) {
-			continue
+	end := x.scanned + limit
+	if x.source == notStarted {
+		x.source = m.chooseSource(x, reg)
+	}
+	switch x.source {
+	case fromCandidates:
+		for ; len(x.candidates) > 0 && x.scanned < end; x.candidates = x.candidates[1:] {
+			m.visit(x, m.locks.At(x.candidates[0]), reg)
 		}
-		name := m.nameOf(l)
-		if !bytes.HasPrefix(name, x.prefix) || bytes.Compare(name, x.after) <= 0 {
-			continue
+		return len(x.candidates) == 0
+	case fromTable:
+		for ; x.next < m.locks.End() && x.scanned < end; x.next++ {
+			m.visit(x, m.locks.At(x.next), reg)
 		}
-		full, rank := len(x.top) == x.max, m.rank(l, x.Order)
-		beyondPage := full && x.top[0].precedes(rank, name)
-		if beyondPage && x.more {
-			continue
+		return x.next >= m.locks.End()
+	default:
+		return m.scanIndex(x, reg, end)
+	}
+}
+
+// chooseSource returns the cheapest source for x, and prepares it. reg is the slot of x.Session.
+func (m *Machine) chooseSource(x *Listing, reg uint32) listSource {
+	switch {
+	case x.Session != nil && m.regs.At(reg).numHolds+m.regs.At(reg).numWaits <= maxCandidates:
+		m.eachHoldAndWait(m.regs.At(reg), func(a *acqRec) { x.candidates = append(x.candidates, a.lock) })
+	case x.WithWaiters && len(m.queues) <= maxCandidates:
+		x.candidates = slices.Collect(maps.Keys(m.queues))
+	case x.Order != ByName && m.inNameOrder.Share(x.prefix) >= minTableShare:
+		return fromTable
+	default:
+		x.scanned += placeCost * m.inNameOrder.Flush()
+		return fromIndex
+	}
+	slices.Sort(x.candidates)
+	x.candidates = slices.Compact(x.candidates)
+	return fromCandidates
+}
+
+// scanIndex visits locks in name order until x.scanned reaches end, and reports whether the scan is complete.
+func (m *Machine) scanIndex(x *Listing, reg uint32, end int) (done bool) {
+	start := x.prefix
+	if bytes.Compare(x.after, start) >= 0 {
+		start = append(x.after, 0) // the successor of x.after
+	}
+	for h := range m.inNameOrder.From(start) {
+		l := m.locks.At(h)
+		if x.more && x.Order == ByName || !bytes.HasPrefix(m.nameOf(l), x.prefix) {
+			break
 		}
-		v, inUse := m.logicalLock(l)
-		if !inUse || !m.matchesOwner(x, &v) {
-			continue
-		}
-		if x.Session != nil {
-			x.searched += int(v.holders + v.waiters)
-			limit -= int(v.holders + v.waiters)
-			if len(m.acquiresOf(reg, v.holder)) == 0 && len(m.acquiresOf(reg, v.waiter)) == 0 {
-				continue
-			}
-		}
-		switch {
-		case !full:
-			heap.Push(&x.top, listedLock{rank, string(name)})
-		case beyondPage:
-			x.more = true
-		default:
-			x.more = true
-			x.top[0] = listedLock{rank, string(name)}
-			heap.Fix(&x.top, 0)
+		m.visit(x, l, reg)
+		if x.scanned >= end {
+			x.after = append(x.after[:0], m.nameOf(l)...)
+			return false
 		}
 	}
-	return x.next >= m.locks.End()
+	return true
+}
+
+// visit adds a lock to the page of x, if it matches and is among the first locks so far.
+func (m *Machine) visit(x *Listing, l *lockRec, reg uint32) {
+	x.scanned++
+	if l.length == 0 || x.WithWaiters && (l.ext == none || m.exts.At(l.ext).waiters == 0) {
+		return
+	}
+	name := m.nameOf(l)
+	if !bytes.HasPrefix(name, x.prefix) || bytes.Compare(name, x.after) <= 0 {
+		return
+	}
+	full, rank := len(x.top) == x.max, m.rank(l, x.Order)
+	beyondPage := full && x.top[0].precedes(rank, name)
+	if beyondPage && x.more {
+		return
+	}
+	v, inUse := m.logicalLock(l)
+	if !inUse || !m.matchesOwner(x, &v) {
+		return
+	}
+	if x.Session != nil {
+		x.scanned += int(v.holders + v.waiters)
+		if len(m.acquiresOf(reg, v.holder)) == 0 && len(m.acquiresOf(reg, v.waiter)) == 0 {
+			return
+		}
+	}
+	switch {
+	case !full:
+		heap.Push(&x.top, listedLock{rank, string(name)})
+	case beyondPage:
+		x.more = true
+	default:
+		x.more = true
+		x.top[0] = listedLock{rank, string(name)}
+		heap.Fix(&x.top, 0)
+	}
 }
 
 // matchesOwner reports whether a lock satisfies x.ReservedBy.
@@ -156,7 +240,7 @@ func (m *Machine) matchesOwner(x *Listing, v *lockState) bool {
 }
 
 // Scanned returns the number of records that x has visited.
-func (x *Listing) Scanned() int { return int(x.next) - 1 + x.searched }
+func (x *Listing) Scanned() int { return x.scanned }
 
 // ListingPage returns the current state of the locks that the scan x found. Each has at most MaxHoldersShown
 // holders, no values and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks freed during
@@ -226,7 +310,7 @@ func (m *Machine) List(prefix, after string, max int) (locks []LockView, more bo
 		return nil, false
 	}
 	x := NewListing(prefix, after, max)
-	m.ScanListing(x, int(m.locks.End()))
+	m.ScanListing(x, math.MaxInt)
 	locks, _, more = m.ListingPage(x)
 	return locks, more
 }

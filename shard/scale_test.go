@@ -219,3 +219,51 @@ func TestPosition(t *testing.T) {
 	r = p.dst
 	check("after a migration")
 }
+
+// BenchmarkLargeShard times the work that depends on the order of names, in a shard with a third of two million locks.
+func BenchmarkLargeShard(b *testing.B) {
+	const locks, perSession = 666_000, 111_000
+	fill := func() *rig {
+		r := newRig(b)
+		for k := range locks / perSession {
+			r.acquireMany(r.register(k), k*perSession, perSession, 0)
+		}
+		return r
+	}
+	r := fill()
+	snapshot := encodeSnapshot(b, r.m)
+	b.Run("fill", func(b *testing.B) {
+		for b.Loop() {
+			fill()
+		}
+	})
+	b.Run("restore", func(b *testing.B) {
+		for b.Loop() {
+			if _, err := Restore(bytes.NewReader(snapshot)); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
+	for _, c := range []struct {
+		name string
+		x    Listing
+	}{{"page", Listing{}}, {"oldest", Listing{Order: ByAge}}, {"reserved", Listing{ReservedBy: 1}}} {
+		b.Run(c.name, func(b *testing.B) {
+			for b.Loop() {
+				x := NewListing("", "", 1000)
+				x.Order, x.ReservedBy = c.x.Order, c.x.ReservedBy
+				r.m.ScanListing(x, 1<<30)
+				r.m.ListingPage(x)
+			}
+		})
+	}
+	reg, seq := r.register(100), uint64(0)
+	b.Run("pair", func(b *testing.B) {
+		for b.Loop() {
+			seq++
+			c := Command{Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: seq}, FirstIncompleteSeq: seq,
+				Name: name60(locks + int(seq)), Mode: Exclusive}
+			r.apply(c, Command{Kind: KindRelease, Registration: reg, Acquire: c.Acquire, Name: c.Name})
+		}
+	})
+}

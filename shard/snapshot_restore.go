@@ -15,6 +15,7 @@ import (
 func Restore(r io.Reader) (*Machine, error) {
 	rd := chunkReader{r: r}
 	l := loader{m: newMachine()}
+	l.m.inNameOrder.BeginLoad()
 	if err := rd.head(); err != nil {
 		return nil, err
 	}
@@ -35,6 +36,7 @@ func Restore(r io.Reader) (*Machine, error) {
 	if !l.done {
 		return nil, fmt.Errorf("%w: the end record is missing", ErrCorrupt)
 	}
+	l.m.inNameOrder.EndLoad()
 	return l.m, nil
 }
 

@@ -26,7 +26,8 @@ func TestListsDoNotBlockRequests(t *testing.T) {
 	}
 	s.run(second)
 	request := func() uint64 {
-		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{Max: 1000}}})
+		list := &nodev1.List{Max: 1000, Order: lockv1.ListOrder_LIST_ORDER_AGE} // visits every lock
+		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_List{List: list}})
 	}
 	var ids []uint64
 	for range 16 {

@@ -1,5 +1,6 @@
-// Package slab provides the compact, copy-on-write storage of a shard: record slabs, a string arena and a hash
-// index. Records are addressed by non-zero uint32 handles, which keeps the garbage collector's work low.
+// Package slab provides the compact, copy-on-write storage of a shard: record slabs, a string arena, a hash
+// index and an ordered index. Records are addressed by non-zero uint32 handles, which keeps the garbage collector's
+// work low.
 //
 // A snapshot copies only the page tables, and the owner copies a shared page before writing to it. One goroutine
 // owns the storage; other goroutines may only read a snapshot's views of the storage, and close the pins that keep the
