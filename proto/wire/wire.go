@@ -1,6 +1,8 @@
-// Package wire encodes and decodes the frames of the streams of clients and nodes without reflection. The protobuf
-// library is slower for these frames: it spends most of its time on their oneofs, and allocates each nested message
-// separately.
+// Package wire encodes and decodes the frames of the streams of clients and nodes without reflection. It is not
+// intended for applications. In CPU profiles of `mortise bench pairs` with three nodes, encoding and decoding take 8%
+// (strict tier) and 12% (fast tier) of the time of clients and servers together, against 13% and 19% with the protobuf
+// library. BenchmarkFrames compares the two codecs alone. vtprotobuf 0.6.1 takes 7% and 8%, but it accepts invalid
+// UTF-8, and would be a dependency of every application.
 //
 // A Message lists its fields once, for both encoding and decoding, in the order in which the library writes the fields:
 // by number, with oneofs last. The encoding is identical to the library's, byte for byte. A message that does not fit
@@ -8,8 +10,6 @@
 // decoding, an unknown field or another order of fields. Decoding therefore also gives the same result as the library,
 // including the rejection of invalid UTF-8. Both encoding and decoding discard unknown fields, except that decoding
 // keeps the unknown fields that a Keeper asks for.
-//
-// The package is not intended for applications.
 package wire
 
 import (

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/wire"
 	"google.golang.org/protobuf/proto"
@@ -174,22 +175,64 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// BenchmarkFrames encodes and decodes the four frames that carry 16 acquires.
+// pairFrames returns the frames of n pairs, each an acquire and its release, between client, gateway and leader.
+func pairFrames(tier lockv1.Tier, n int) []wire.Message {
+	name, acquires := strings.Repeat("n", 60), typicalFrames(n)
+	const token = 1 << 40
+	var (
+		a, b = &lockv1.StreamRequest{}, &lockv1.StreamResponse{}
+		c, d = &nodev1.ExchangeRequest{EchoMs: 5000}, &nodev1.ExchangeResponse{NodeTimeMs: 5000}
+	)
+	for i := range n {
+		call := lockv1.NewCall(&lockv1.ReleaseRequest{Name: name, Token: token, Seq: 1000, Tier: tier})
+		reply := lockv1.NewReply(&lockv1.ReleaseResponse{})
+		call.Id, reply.Id = 1000, 1000
+		a.Calls, b.Replies = append(a.Calls, call), append(b.Replies, reply)
+
+		request, response := &nodev1.Request{Id: 1000, Shard: 3}, &nodev1.Response{Id: 1000}
+		c.Requests, d.Responses = append(c.Requests, request), append(d.Responses, response)
+		first := acquires[2].(*nodev1.ExchangeRequest).Requests[i]
+		if tier != lockv1.Tier_TIER_FAST {
+			request.Op = &nodev1.Request_Release{Release: &nodev1.Release{
+				Header: first.GetAcquire().Header, Id: first.GetAcquire().Id, Name: name, Token: token}}
+			response.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
+			continue
+		}
+		*acquires[0].(*lockv1.StreamRequest).Calls[i].GetAcquire() = lockv1.AcquireRequest{
+			Name: name, Tier: tier, TtlMs: new(uint64(8000)), Token: new(uint64(token))}
+		first.Op = &nodev1.Request_Fast{Fast: &nodev1.Fast{
+			Verb: uint32(fast.Acquire), Name: name, Token: token, TtlMs: 8000, Client: "worker-7"}}
+		request.Op = &nodev1.Request_Fast{Fast: &nodev1.Fast{Verb: uint32(fast.Release), Name: name, Token: token}}
+		response.Result = &nodev1.Response_Fast{Fast: &nodev1.FastResult{Ok: true}}
+		acquires[3].(*nodev1.ExchangeResponse).Responses[i].Result = response.Result
+	}
+	return append(acquires, a, b, c, d)
+}
+
+// BenchmarkFrames encodes and decodes the frames of 16 pairs, with package wire and with the protobuf library.
 func BenchmarkFrames(b *testing.B) {
-	frames := typicalFrames(16)
-	b.Run("wire", func(b *testing.B) {
-		for b.Loop() {
-			for _, m := range frames {
-				wire.Encode(m, func(encoded []byte) { wire.Decode(encoded, empty(m)) })
-			}
+	for _, tier := range []lockv1.Tier{lockv1.Tier_TIER_UNSPECIFIED, lockv1.Tier_TIER_FAST} {
+		name, frames := "strict", pairFrames(tier, 16)
+		if tier == lockv1.Tier_TIER_FAST {
+			name = "fast"
 		}
-	})
-	b.Run("library", func(b *testing.B) {
-		for b.Loop() {
-			for _, m := range frames {
-				encoded, _ := proto.Marshal(m)
-				proto.Unmarshal(encoded, empty(m))
+		b.Run(name+"/wire", func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				for _, m := range frames {
+					wire.Encode(m, func(encoded []byte) { wire.Decode(encoded, empty(m)) })
+				}
 			}
-		}
-	})
+		})
+		b.Run(name+"/library", func(b *testing.B) {
+			b.ReportAllocs()
+			var encoded []byte // reused, like the buffer of Encode
+			for b.Loop() {
+				for _, m := range frames {
+					encoded, _ = proto.MarshalOptions{}.MarshalAppend(encoded[:0], m)
+					proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(encoded, empty(m))
+				}
+			}
+		})
+	}
 }
