@@ -18,7 +18,8 @@ const (
 	// maxBatch bounds the commands of one round trip, which then occupy Redis for a few milliseconds.
 	maxBatch = 512
 	// timeoutTicks is the number of consecutive timers that make up Config.Timeout. A pause of this process uses up
-	// only one of them, whereas a single timer would expire although the response has arrived.
+	// only one of them, whereas a single timer would expire although the response has arrived. See
+	// "a pause of its caller is no failure of Redis" in TestContract.
 	timeoutTicks = 10
 	// maxProbeInterval bounds the backoff between the probes of a primary that is down.
 	maxProbeInterval = 4 * fast.ProbeInterval
@@ -43,6 +44,9 @@ type uptime struct {
 }
 
 // primary is the client of one Redis primary. One goroutine sends the waiting operations in batches.
+//
+// The automatic pipelining of go-redis 9.24 cannot send renewals first, and executes the commands of callers that have
+// given up. With 64 callers and a local Redis, it also takes 1.4 times the client's CPU time for each pair.
 //
 // It has a circuit breaker. Without that, operations that wait for an unresponsive primary would use up a gateway's
 // limit on operations in flight, and so fail the other primaries' names.
