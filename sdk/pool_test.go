@@ -82,7 +82,7 @@ func TestUnusedStreamLeavesASharedConnection(t *testing.T) {
 			if err := g.Check(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(time.Minute)
+			time.Sleep(2 * time.Minute)
 		}
 		if open, total := b.streams(oneGateway); dials.Load() != 1 || open[0] != 1 || total != 4 {
 			t.Errorf("got %d dials and %d streams, of which %d are open", dials.Load(), total, open[0])

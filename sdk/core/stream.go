@@ -11,6 +11,13 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+const (
+	// maxIdle is how long the preferred gateway's stream stays open without a request. The gateway ends it soon after.
+	maxIdle = 110 * time.Second
+	// probeTime is how long an idle stream may be silent after its next request.
+	probeTime = 500 * time.Millisecond
+)
+
 // streamTable holds the session's streams. It dials a gateway when an attempt needs it.
 type streamTable struct {
 	s          *Session
@@ -30,7 +37,7 @@ type stream struct {
 	s       *Session
 	gateway *gateway
 	id      StreamID
-	// timer starts the dial, and then drops the stream one timeout after silentSince.
+	// timer starts the dial, and then drops the stream one timeout after silentSince, unless the stream becomes idle.
 	timer timer
 	// silentSince is when the stream began to wait for a reply or, if no reply is due, when the last frame arrived. The
 	// gateway may block some requests, such as a queued acquire. The wait for the reply to such a request begins only
@@ -45,6 +52,8 @@ type stream struct {
 	dialed, connected bool
 	used              bool // a call has been sent
 	responded         bool
+	// idle is set from one timeout without use until the next frame. The stream may be dead meanwhile.
+	idle bool
 
 	window int // the latest that the gateway has set
 
@@ -193,11 +202,18 @@ func (st *stream) onTimer() {
 	if !st.awaited {
 		end = max(end, st.blockedUntil+st.timeout())
 	}
+	idleEnd := end - st.timeout() + maxIdle
 	switch {
 	case !st.dialed:
 		st.dial()
+	case st.idle && st.awaited:
+		s.out.Silent = append(s.out.Silent, st.id)
+		st.onBroken(StreamEnded)
 	case s.now < end:
 		s.timers.set(&st.timer, min(end, s.now+st.timeout())) // a request that does not block can make the end earlier
+	case !st.awaited && st.gateway == s.failover.preferred && s.now < idleEnd:
+		st.idle, st.responded, st.window = true, false, defaultWindow
+		s.timers.set(&st.timer, idleEnd)
 	default:
 		if st.awaited { // otherwise it is only unused
 			s.failover.onTimeout(st.gateway)
@@ -236,6 +252,9 @@ func (st *stream) write(at *attempt) {
 	s.streams.lastCall++
 	call.Id, call.FailFast = s.streams.lastCall, at.failFast
 	at.id, at.sent, at.sentAt = call.Id, true, s.now
+	if st.idle && !st.awaited {
+		s.timers.set(&st.timer, s.now+probeTime)
+	}
 	if due := s.now + at.wait; !st.awaited || due < st.silentSince {
 		st.awaited, st.silentSince = true, due
 	}
@@ -259,6 +278,10 @@ func (st *stream) breaksGateway(r *lockv1.Reply) bool {
 func (st *stream) onFrame(frame *lockv1.StreamResponse) (broken *lockv1.Failure) {
 	s, g := st.s, st.gateway
 	st.window = cmp.Or(int(frame.Window), st.window)
+	if st.idle {
+		st.idle = false
+		s.timers.set(&st.timer, s.now+st.timeout())
+	}
 	if i := slices.IndexFunc(frame.Replies, st.breaksGateway); i >= 0 {
 		broken = frame.Replies[i].GetFailure()
 	} else {

@@ -12,13 +12,41 @@ import (
 
 func TestIdleSessionSendsNothing(t *testing.T) {
 	w := openWorld(t, 3)
-	w.run(time.Minute)
+	w.run(maxIdle + tickInterval)
 	if renewed, _ := w.s.Renewed(); w.now-renewed > ttl/2 || len(w.requests) != 1 || len(w.openStreams()) != 0 {
 		t.Errorf("renewed %v ago; %d requests, %d streams", w.now-renewed, len(w.requests), len(w.openStreams()))
 	}
 	w.hold(Request{Name: "a"})
 	if w.s.Gateway() != 0 || w.silent != 0 {
 		t.Errorf("prefers gateway %d, after %d silent streams", w.s.Gateway(), w.silent)
+	}
+}
+
+func TestFirstLockAfterAPauseTakesOneRoundTrip(t *testing.T) {
+	const roundTrip = 200 * time.Millisecond
+	w := openWorld(t, 3)
+	w.endpoints[0].delay, w.endpoints[0].handshake, w.window = roundTrip/2, 3*roundTrip, 100
+	for _, pause := range []time.Duration{2 * ttl, maxIdle - time.Second} {
+		w.release(w.hold(Request{Name: "a"}))
+		w.run(pause)
+		if slots := w.s.calls.slots(&w.s.calls.window); slots != defaultWindow {
+			t.Errorf("has %d slots after %v", slots, pause)
+		}
+		start, l := w.now, w.hold(Request{Name: "b"})
+		if l.grantedAt-start != roundTrip || len(w.streams) != 1 {
+			t.Errorf("after %v: took %v and %d streams", pause, l.grantedAt-start, len(w.streams))
+		}
+		w.release(l)
+	}
+}
+
+func TestDeadIdleStreamIsLeftSoon(t *testing.T) {
+	w := openWorld(t, 3)
+	w.run(time.Minute)
+	w.streams[0].dead = true
+	w.awaitResult(w.acquire(Request{Name: "a"}), ResultGranted, probeTime+50*time.Millisecond)
+	if !w.streams[0].ended || w.silent != 1 {
+		t.Errorf("%d streams were found silent", w.silent)
 	}
 }
 

@@ -158,16 +158,38 @@ def test_timeout_closes_only_a_silent_connection(s, delivers):
     assert not later.broken
 
 
-@pytest.mark.parametrize(("idle", "reused"), [(TIMEOUT - 1, True), (TIMEOUT, False)])
-def test_idle_connection_is_replaced(s, idle, reused):
+def pause_after_a_call(s, seconds):
     s.send()
     s.open()
     s.read()
     s.reply(1)
-    old, s.scheduler.now = s.connection, idle
+    s.scheduler.now = seconds
+
+
+@pytest.mark.parametrize(
+    ("idle", "preferred", "reused"), [(109, True, True), (110, True, False), (9, False, True), (TIMEOUT, False, False)]
+)
+def test_idle_connection_is_replaced(s, idle, preferred, reused):
+    pause_after_a_call(s, idle)
+    failover, old = s.transport.failover, s.connection
+    failover.prefer(gateway := s.gateway if preferred else failover.ring[1])
     s.send()
     assert (s.connection is old, old.ended) == (reused, not reused)
-    assert s.transport.failover.preferred is s.gateway
+    assert failover.preferred is gateway
+
+
+@pytest.mark.parametrize(("idle", "responds", "broken"), [(60, False, True), (60, True, False), (9, False, False)])
+def test_idle_connection_must_respond_soon(s, idle, responds, broken):
+    pause_after_a_call(s, idle)
+    s.send()
+    attempt = s.send()
+    s.read()
+    s.advance(idle + 0.35)
+    assert not s.connection.ended
+    if responds:
+        s.reply(2)
+    s.advance(idle + 0.5)
+    assert s.connection.ended == attempt.broken == broken
 
 
 @pytest.mark.parametrize(

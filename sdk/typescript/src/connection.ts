@@ -15,6 +15,9 @@ const batchBytes = 64 * 1024;
 /** The gateway closes the connection after a message of more than 2 MiB, which includes two brackets. */
 const maxRequestBytes = 2 * 2 ** 20 - 2;
 
+/** How long a connection that may be dead can be silent after a request. */
+const probeMs = 500;
+
 const clusterHeader = "mortise-cluster-id";
 const refreshHeader = "mortise-refresh-credential";
 const remedy = "the endpoint must be a gateway's HTTP port, or a proxy that passes WebSocket upgrades to one";
@@ -106,6 +109,21 @@ export class Connection {
   /** Reports whether the connection has ended, or has had no request in flight since the given time. */
   isUnusedSince(time: number): boolean {
     return this.state === "closed" || (this.requests.size === 0 && this.emptiedAt <= time);
+  }
+
+  get isOpen(): boolean {
+    return this.state === "open";
+  }
+
+  /** Precedes a request on a connection that has long been idle. It closes unless a message arrives soon. */
+  probe(): void {
+    const { delivered } = this;
+    const closeIfSilent = () => {
+      if (this.delivered === delivered) this.close("broken", "no response on a connection that had been idle");
+    };
+    this.window = undefined;
+    // A blocked event loop runs its timers before it reads.
+    realTime.setTimeout(() => realTime.setImmediate(closeIfSilent), probeMs).unref();
   }
 
   private async authorization(): Promise<Record<string, string>> {

@@ -17,6 +17,8 @@ const { isIP } = process.getBuiltinModule("node:net");
 const tls = process.getBuiltinModule("node:tls");
 
 const minLookupIntervalMs = 1000;
+/** How long the connection to the preferred gateway can be idle. The gateway closes it soon after. */
+const maxIdleMs = 110_000;
 
 const isLoopback = (url: URL) => /^(localhost\.?|127(\.\d+){3}|\[::1\])$/.test(url.hostname);
 
@@ -181,11 +183,15 @@ export class Gateways {
     }
   }
 
-  /** Returns the connection to a gateway. It dials if there is none, or one so long idle that it may be dead. */
+  /** Returns the connection to a gateway. It dials if there is none, or if that has been idle for too long. */
   connectionTo(gateway: Gateway, time: number): Connection {
     const staleAt = time - timeout(this.ttlMs);
     let connection = this.connections.get(gateway);
     if (connection && !connection.isUnusedSince(staleAt)) return connection;
+    if (gateway === this.failover.preferred && connection?.isOpen && !connection.isUnusedSince(time - maxIdleMs)) {
+      connection.probe();
+      return connection;
+    }
     for (const other of this.connections.keys()) this.closeUnused(other, staleAt);
     connection = new Connection(gateway, this.identity, (sessionId) => this.sessions.get(sessionId)?.onHint());
     this.connections.set(gateway, connection);

@@ -223,15 +223,34 @@ simulatedTest("calls share the listener of a signal, and fast locks share the wa
   assert.ok((await Promise.all(grants)).every((grant) => grant.valid));
 });
 
-simulatedTest("a connection that has been idle for a timeout is replaced, with a new token", async (s) => {
+simulatedTest("a connection that has been idle for 110 s is replaced, with a new token", async (s) => {
   let tokens = 0;
   s.start(3, { token: () => `t${++tokens}` });
   s.serve = (request) => succeed(request, { holders: [] });
-  for (const pause of [ttlMs - 100, ttlMs + 100, 100]) {
+  for (const pause of [109_900, 110_100, 100]) {
     await Promise.all([s.client.describe("a"), s.runUntil(s.time + pause)]);
   }
   assert.deepEqual([tokens, ...s.requests.map(({ dialed }) => dialed)], [2, true, false, true]);
   assert.equal(s.requests[2].address, s.requests[0].address);
+});
+
+simulatedTest("the first lock after a pause takes two round trips", async (s) => {
+  s.start(3);
+  const first = await lock(s, "a");
+  await Promise.all([first.release(), s.runUntil(100_000)]);
+  assert.ok((await lock(s, "a")).valid);
+  await s.runUntil(101_000);
+  assert.deepEqual(since(s, 100_000).map(({ method }) => method), ["OpenSession", "Acquire"]);
+  assert.equal(dialTimes(s, 0).length, 1);
+});
+
+simulatedTest("an idle connection that does not respond soon is replaced", async (s) => {
+  s.start(3);
+  s.serve = (request) => request.dialed && succeed(request, { holders: [] });
+  await Promise.all([s.client.describe("a"), s.runUntil(60_000)]);
+  await Promise.all([s.client.describe("a"), s.runUntil(80_000)]);
+  const [, retry] = dialTimes(s, 0);
+  assert.ok(s.requests.length === 3 && retry > 60_500 && retry < 60_550, `the second dial is at ${retry}`);
 });
 
 simulatedTest("the end of an idle connection breaks no gateway", async (s) => {

@@ -1,6 +1,7 @@
 """One connection for each gateway. It follows the section "The socket" of the client protocol, and performs no I/O."""
 
 import itertools
+import math
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,6 +16,8 @@ from ._wire import Frames, Handshake, WantCredential, authorization, dial_remedy
 _MESSAGE_BYTES = 64 << 10  # after which the next message starts
 _MAX_REQUEST_BYTES = (2 << 20) - 2 * _MESSAGE_BYTES  # a gateway closes the connection after a message of 2 MiB
 _SWEEP_INTERVAL = 0.1
+_MAX_IDLE = 110  # of the connection to the preferred gateway, which closes it soon after
+_PROBE_TIME = 0.5  # for which a connection that may be dead can be silent after a request
 
 
 class Stream(Protocol):
@@ -46,6 +49,7 @@ class Connection:
     def __init__(self, owner: Connections, gateway: Gateway) -> None:
         self.gateway = gateway
         self.ended = False
+        self.probe_end = math.inf  # it counts as dead unless something arrives by then
         self.in_flight: dict[Attempt, int] = {}  # with their IDs; it includes the unsent and aborted ones
         self._owner, self._transport, self._scheduler = owner, owner.transport, owner.scheduler
         self._requests: dict[int, _Request] = {}
@@ -66,6 +70,13 @@ class Connection:
         return not self.in_flight and self._scheduler.now - self._used >= self._transport.failover.timing.timeout
 
     @property
+    def expired(self) -> bool:
+        """Whether it has been idle for too long to be used again."""
+        if self._frames and self.gateway is self._transport.failover.preferred:
+            return self.may_be_dead and self._scheduler.now - self._used >= _MAX_IDLE
+        return self.may_be_dead
+
+    @property
     def _fragments(self) -> int:
         return self._frames.fragments if self._frames else 0
 
@@ -75,6 +86,8 @@ class Connection:
         return self._extends if attempt.method == "Extend" else self._calls
 
     def send(self, attempt: Attempt) -> None:
+        if self.may_be_dead:
+            self.probe_end = self._scheduler.now + _PROBE_TIME
         id = next(self._ids)
         self._requests[id], self.in_flight[attempt] = _Request(attempt, self._fragments), id
         entry = {"id": id, "method": attempt.method, "body": attempt.fields}
@@ -137,6 +150,7 @@ class Connection:
 
     def receive(self, data: bytes) -> None:
         """Take the result of a read, which is empty at the end of the stream. The caller passes exceptions to end."""
+        self.probe_end = math.inf
         if self._frames:
             self._frames.feed(data)
         else:
@@ -204,7 +218,7 @@ class Connections:
 
     def send(self, attempt: Attempt) -> None:
         connection = self.by_gateway.get(attempt.gateway)
-        if connection and connection.may_be_dead:
+        if connection and connection.expired:
             connection.end(aborted())
         if connection and not connection.ended:
             connection.send(attempt)
@@ -231,8 +245,12 @@ class Connections:
         for connection in list(self.by_gateway.values()):
             for attempt in [a for a in connection.in_flight if a.expires <= now]:
                 connection.abort(attempt)
-            if connection.may_be_dead:
+            if connection.probe_end <= now:
+                connection.end(ConnectionError("no response on a connection that had been idle"))
+            elif connection.expired:
                 connection.end(aborted())
+            elif connection.may_be_dead:
+                self.transport.failover.set_window(connection.gateway, DEFAULT_WINDOW)
 
     def clear(self) -> None:
         for connection in list(self.by_gateway.values()):

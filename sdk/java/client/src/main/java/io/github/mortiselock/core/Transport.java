@@ -21,6 +21,10 @@ import java.util.function.Supplier;
 /** The connections of a client, and their requests. It follows the section The socket of the client protocol. */
 final class Transport {
     private static final long WARNING_INTERVAL = 30 * SECOND;
+    /** How long the connection to the preferred gateway can be idle. The gateway closes it soon after. */
+    private static final long MAX_IDLE = 110 * SECOND;
+    /** How long a connection that may be dead can be silent after a request. */
+    private static final long PROBE_TIME = 500 * MILLISECOND;
 
     final Loop loop;
     final long requestTimeout;
@@ -103,6 +107,7 @@ final class Transport {
         Connection connection = connections.get(connectionId);
         if (connection != null) {
             connection.responses++;
+            connection.probeTimer.stop();
         }
         return connection;
     }
@@ -212,10 +217,14 @@ final class Transport {
     private Connection connectionTo(Gateway gateway) {
         for (Connection connection : connections.values()) {
             if (connection.gateway == gateway) {
-                if (!connection.attempts.isEmpty() || loop.now < connection.idleUntil) {
+                if (!connection.attempts.isEmpty() || loop.now < connection.idleSince + timing.timeout()) {
                     return connection;
                 }
-                connection.close(); // after a pause, the timer of a request can run before the idle timer
+                connection.onIdle(); // after a pause, the timer of a request can run before the idle timer
+                if (connection.open()) {
+                    connection.probeTimer.set(loop.now + PROBE_TIME);
+                    return connection;
+                }
                 break;
             }
         }
@@ -231,15 +240,16 @@ final class Transport {
         return call;
     }
 
-    /** The connection to a gateway. It closes once it has been idle for the timeout, because it may then be dead. */
+    /** The connection to a gateway. It may be dead once it has been idle for the timeout. */
     final class Connection {
         final Gateway gateway;
 
         private final long id = loop.nextId();
         private final Map<Long, Attempt> attempts = new LinkedHashMap<>(); // by ID
-        private final Loop.Timer idleTimer = loop.new Timer(this::close);
+        private final Loop.Timer idleTimer = loop.new Timer(this::onIdle);
+        private final Loop.Timer probeTimer = loop.new Timer(this::onSilent);
         private boolean upgraded;
-        private long idleUntil;
+        private long idleSince;
         private long responses;
 
         private Connection(Gateway gateway) {
@@ -250,11 +260,26 @@ final class Transport {
             return connections.containsKey(id);
         }
 
+        private void onIdle() {
+            if (upgraded && gateway == failover.preferred && loop.now < idleSince + MAX_IDLE) {
+                gateway.window = FlowControl.DEFAULT_WINDOW;
+                idleTimer.set(idleSince + MAX_IDLE);
+            } else {
+                close();
+            }
+        }
+
+        private void onSilent() {
+            String message = "no response from " + gateway.route + " on a connection that had been idle";
+            onDisconnected(id, new UnavailableException(message));
+        }
+
         private void close() {
             loop.effects.add(new Effect.Disconnect(id));
             connections.remove(id);
             gateway.window = FlowControl.DEFAULT_WINDOW;
             idleTimer.stop();
+            probeTimer.stop();
         }
     }
 
@@ -350,8 +375,8 @@ final class Transport {
             timer.stop();
             lookUpTimer.stop();
             if (connection.attempts.remove(id) != null && connection.attempts.isEmpty() && connection.open()) {
-                connection.idleUntil = loop.now + timing.timeout();
-                connection.idleTimer.set(connection.idleUntil);
+                connection.idleSince = loop.now;
+                connection.idleTimer.set(loop.now + timing.timeout());
             }
         }
     }

@@ -58,9 +58,39 @@ class FailoverTest extends CoreHarness {
         start("job");
         Send acquire = take("Acquire");
         respond(acquire, 200, GRANT.replace("10000", "600000"));
-        now = 40 * SECOND;
+        now = 110 * SECOND;
         step();
         assertNotEquals(acquire.connection(), take("KeepAlive").connection());
+    }
+
+    @Test
+    void firstLockAfterAPauseTakesTwoRoundTrips() {
+        release(lock("job", "a"));
+        runUntil(3400);
+        confirm(take("KeepAlive"), "a");
+        runUntil(14_000);
+        Send close = take("CloseSession");
+        respond(close, 200, "{}");
+        runUntil(100_000);
+        lock();
+        runUntil(101_000);
+        assertEquals(List.of(), sent);
+        assertEquals(1, gateways.size());
+        assertFalse(anyConnectionClosed());
+    }
+
+    @Test
+    void idleConnectionThatDoesNotRespondSoonIsReplaced() {
+        describe();
+        Send first = take("Describe");
+        respond(first, 200, "{}");
+        runUntil(60_000);
+        describe();
+        assertEquals(first.connection(), take("Describe").connection());
+        runUntil(60_499);
+        assertFalse(anyConnectionClosed());
+        runUntil(60_550);
+        assertNotEquals(first.connection(), take("Describe").connection());
     }
 
     @Test
