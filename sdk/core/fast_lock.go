@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"container/list"
 	"fmt"
 	"math"
 	"slices"
@@ -50,8 +51,9 @@ type FastRequest struct {
 // fastTable has the session's fast locks.
 type fastTable struct {
 	locks  []*FastLock
-	load   int64 // the sum of the renewalLoad of the locks in phaseHeld
-	closed bool  // it admits no more acquires
+	lines  map[string]fastLine // by name
+	load   int64               // the sum of the renewalLoad of the locks in phaseHeld
+	closed bool                // it admits no more acquires
 }
 
 // A FastLock tracks a fast acquire from its start until its release has ended. It reports the same Results as an
@@ -61,7 +63,8 @@ type FastLock struct {
 	req FastRequest
 	// call is the acquire, the extend or the release. It is nil between two renewals, and in phaseEnded.
 	call  *FastCall
-	timer timer // see checkLease and release
+	timer timer         // see checkLease and release
+	place *list.Element // in fastLine.waiters, or nil
 
 	sentAt    Time // of the attempt that began the current lease
 	maxHoldAt Time
@@ -197,6 +200,7 @@ func (l *FastLock) stopCall() {
 }
 
 func (l *FastLock) setPhase(p phase) {
+	l.leaveWaiters()
 	if l.phase == phaseHeld {
 		l.s.fast.load -= l.renewalLoad()
 	}
@@ -283,7 +287,7 @@ func (l *FastLock) onBusy(holder *lockv1.Holder) {
 	}
 	if l.req.Wait {
 		l.report(Result{Kind: ResultQueued, Holders: holders})
-		l.poll()
+		l.waitInLine()
 	} else {
 		l.report(Result{Kind: ResultBusy, Holders: holders})
 		l.cancel()
@@ -304,6 +308,7 @@ func (l *FastLock) onGranted(sentAt Time) {
 	default:
 		l.stopCall()
 		l.setPhase(phaseHeld)
+		l.takeFront()
 		if l.req.MaxHold > 0 {
 			l.maxHoldAt = s.now + min(l.req.MaxHold, math.MaxInt64-s.now)
 		}
@@ -454,6 +459,7 @@ func (l *FastLock) forget() {
 	t := &l.s.fast
 	l.stopCall()
 	l.setPhase(phaseEnded)
+	l.leaveFront()
 	l.s.timers.set(&l.timer, 0)
 	last := len(t.locks) - 1
 	t.locks[last].index = l.index

@@ -41,8 +41,8 @@ func (w *world) awaitNoFastLocks(d time.Duration) {
 	w.await("the fast locks to end", d, func() bool { return w.s.FastLen() == 0 })
 	w.run(2 * ttl) // a slot can outlast its call by a retry delay
 	w.requireIdle()
-	if w.s.fast.load != 0 {
-		w.Errorf("the load is %d", w.s.fast.load)
+	if w.s.fast.load != 0 || len(w.s.fast.lines) != 0 {
+		w.Errorf("the load is %d, and %d lines remain", w.s.fast.load, len(w.s.fast.lines))
 	}
 }
 
@@ -69,6 +69,65 @@ func TestFastLockIsRenewedUntilItsRelease(t *testing.T) {
 		t.Errorf("lost with %v", r.Loss)
 	}
 	w.awaitNoFastLocks(tickInterval)
+}
+
+// lineUp starts waiters, and returns once all have found the lock busy.
+func (w *world) lineUp(n int) (waiters []*lock, handles []*FastLock) {
+	for range n {
+		l, f := w.acquireFast(true)
+		waiters, handles = append(waiters, l), append(handles, f)
+	}
+	w.run(time.Second)
+	return waiters, handles
+}
+
+func TestFastLockPassesToTheNextWaiterInTwoRoundTrips(t *testing.T) {
+	const n = 50
+	w := openWorld(t, 3)
+	_, holder := w.holdFast()
+	waiters, handles := w.lineUp(n)
+	for i := range waiters {
+		w.releaseFast(holder)
+		w.awaitResult(waiters[i], ResultGranted, 4*w.endpoints[0].delay+1)
+		holder = handles[i]
+	}
+	w.releaseFast(holder)
+	w.awaitNoFastLocks(tickInterval)
+	if acquires := len(w.sent(isFast)); acquires != 1+2*n {
+		t.Errorf("sent %d acquires", acquires)
+	}
+}
+
+func TestHandoversPauseForOtherClients(t *testing.T) {
+	w := openWorld(t, 3)
+	_, holder := w.holdFast()
+	waiters, handles := w.lineUp(4)
+	for i := range waiters {
+		w.run(maxHandoverTime)
+		releasedAt := w.now
+		w.releaseFast(holder)
+		w.awaitResult(waiters[i], ResultGranted, time.Second)
+		if gap := w.now - releasedAt; gap > maxFastPoll != (i%2 == 1) {
+			t.Errorf("handover %d took %v", i, gap)
+		}
+		holder = handles[i]
+	}
+}
+
+func TestOneWaiterPollsTheLockOfAnotherClient(t *testing.T) {
+	w := openWorld(t, 3)
+	other, _ := w.fast(fast.Acquire)
+	w.awaitResult(other, ResultFast, time.Second)
+	waiters, handles := w.lineUp(50)
+	if acquires := len(w.sent(isFast)); acquires > 1+50+12 {
+		t.Errorf("sent %d acquires in a second", acquires)
+	}
+	for _, i := range []int{1, 0} {
+		w.step(func(out *Output) { w.s.CancelFast(w.now, handles[i], out) })
+	}
+	w.awaitResult(waiters[2], ResultGranted, fast.DefaultTTL)
+	w.step(func(out *Output) { w.s.CloseFast(w.now, out) })
+	w.awaitNoFastLocks(time.Second)
 }
 
 // H12.

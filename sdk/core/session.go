@@ -48,6 +48,7 @@ func New(cfg Config, now Time) *Session {
 	s.calls.init(s)
 	s.leases.init(s)
 	s.renewer.s = s
+	s.fast.lines = map[string]fastLine{}
 	if !cfg.NoSession {
 		s.open()
 	}

@@ -32,7 +32,8 @@ func TestFirstLockAfterAPauseTakesOneRoundTrip(t *testing.T) {
 		if slots := w.s.calls.slots(&w.s.calls.window); slots != defaultWindow {
 			t.Errorf("has %d slots after %v", slots, pause)
 		}
-		start, l := w.now, w.hold(Request{Name: "b"})
+		start := w.now
+		l := w.hold(Request{Name: "b"})
 		if l.grantedAt-start != roundTrip || len(w.streams) != 1 {
 			t.Errorf("after %v: took %v and %d streams", pause, l.grantedAt-start, len(w.streams))
 		}

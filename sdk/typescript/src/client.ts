@@ -341,7 +341,8 @@ export class Client implements AsyncDisposable {
       for (const signal of bounds.signals) signal?.throwIfAborted();
       let lease: Lease | undefined;
       try {
-        lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#sessions.usable(bounds);
+        if (tier === "fast") lease = new FastLease(this.#context, ttlMs ?? 8000, name);
+        else lease = await this.#sessions.usable(bounds);
         return await this.#acquire(lease, lease.admit(fields), options, bounds, onBusy, observation);
       } catch (e) {
         // A new session cannot help if the one that this call opened is already rejected.
@@ -440,7 +441,13 @@ export class Client implements AsyncDisposable {
         }
         const held = heldError(request.name, response);
         onBusy(held);
-        if (justBusy && bounds.waits && now() < bounds.until) continue;
+        const waits = justBusy && bounds.waits;
+        if (waits && lease instanceof FastLease && lease.place.join()) {
+          justBusy = false; // the next attempt takes a slot, and so follows the release
+          const nextCheck = () => Math.min(bounds.until, now() + nestingWarningMs);
+          while (now() < bounds.until && !(await lease.place.wait(nextCheck(), bounds.signals))) onBusy(held);
+        }
+        if (waits && now() < bounds.until) continue;
         pending = !!response.queued;
         if (!pending) lease.forget(request);
         throw held;

@@ -224,7 +224,7 @@ class Engine:
         while True:
             request = {**fields, "name": name, "tier": tier}
             if tier == "fast":
-                lease: Lease = FastLease(self.scheduler, self.transport, self.leases, options.get("ttl") or 8)
+                lease: Lease = FastLease(self.scheduler, self.transport, self.leases, options.get("ttl") or 8, name)
                 request["token"] = self.rng.randint(1, _MAX_FAST_TOKEN)
             else:
                 lease = await self._current_session(wait.until)
@@ -330,7 +330,10 @@ class Engine:
                         raise _StaleGrantsError("every grant arrived with too little of its lease left; raise the ttl")
                 else:
                     error = self._note_busy(wait, request["name"], response)
-                    if not (acquire.just_busy and wait.queues) or scheduler.now >= wait.until:
+                    waits = acquire.just_busy and wait.queues
+                    if waits and isinstance(lease, FastLease) and await lease.place.wait(wait.until):
+                        acquire.just_busy = False  # the next attempt takes a slot, and so follows the release
+                    if not waits or scheduler.now >= wait.until:
                         refused = not response.get("queued", False)
                         raise error
         except Exception:
@@ -341,6 +344,8 @@ class Engine:
                 lease.discard(request, None)  # H9
             elif session and refused:
                 session.forget(request["seq"])
+            elif not session:
+                lease.stop()
             raise
         finally:
             acquire.end()

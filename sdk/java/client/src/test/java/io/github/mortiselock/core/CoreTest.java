@@ -410,7 +410,7 @@ class CoreTest extends CoreHarness {
             respond(take("Acquire"), 429, "{'error':{'code':'X','reason':'OVERLOADED','retry_after_ms':30000}}");
         }
         core.acquire(new Request("job", Map.of(), 0, SECOND, 0, Core.FOREVER, 0, false), h -> {}, e -> failure = e);
-        runUntil(31_000);
+        runUntil(30_400);
         assertEquals("OVERLOADED", failure.reason());
         assertEquals(List.of(4L, 0L), List.of(count("Acquire"), count("OpenSession")));
     }
