@@ -32,6 +32,9 @@ TEST_DIST := env MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$(ARCH) go test -tags 
 
 # Defaults that the command line can override.
 DURATION := 0
+bench-features: FEATURES := all
+bench-features: INTERFACES := all
+bench-features: SEED := 1
 PLATFORMS := linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 
 ##@ Build and run
@@ -111,7 +114,7 @@ test-smoke: build test-tools
 	$(RUN_SUITE) smoke
 
 ##@ Measure speed on an idle machine (see ops/bench/README.md)
-.PHONY: bench bench-docs
+.PHONY: bench bench-docs bench-features
 
 bench: build $(BIN)/etcd $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (25 min); see ARGS=-h
 	@ops/tools/deps.sh bench
@@ -119,6 +122,10 @@ bench: build $(BIN)/etcd $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and
 
 bench-docs: $(BIN)/bench ## Publish the results of `make bench ROWS=all` in docs/reference/benchmarks
 	@$(BIN)/bench -docs docs/reference $(ARGS)
+
+bench-features: build system-tools ## Measure FEATURES (all) through INTERFACES (all) with SEED (8 min); ARGS=-publish updates the docs
+	@$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestFeatures$$' \
+	  -args -features '$(FEATURES)' -interfaces '$(INTERFACES)' -feature-seed '$(SEED)' $(ARGS)
 
 ##@ Release (see RELEASING.md)
 .PHONY: binaries release release-test deploy-check kube-test baselines

@@ -5,6 +5,7 @@ package conformance
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,7 +16,9 @@ import (
 	"sync"
 	"time"
 
+	_ "github.com/jackc/pgx/v5/stdlib"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/fence"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 
@@ -33,6 +36,7 @@ type goCall struct {
 
 	client *mortise.Client
 	grant  *mortise.Grant
+	db     *sql.DB                                // of opFence
 	next   func() (mortise.LockInfo, error, bool) // of a watch
 	held   interface {                            // the grant, or the result of LockAll
 		Err() error
@@ -165,6 +169,15 @@ func (c *goCall) run(ctx context.Context) (err error) {
 			c.report(info.Reservation)
 			return err
 		}
+	case opCount:
+		for _, err := range on.client.List(ctx, c.Name) {
+			if err != nil {
+				return err
+			}
+			c.result.Count++
+		}
+	case opFence:
+		return on.fence(ctx, c.Endpoint)
 	case opExtend:
 		return on.grant.ExtendReservation(ctx, c.Duration.duration())
 	case opEnd:
@@ -276,6 +289,14 @@ func (c *goCall) lock(ctx context.Context) error {
 	if c.Try {
 		lock = try
 	}
+	switch c.Mode {
+	case "shared":
+		lock = c.on.client.RLock
+	case "counted":
+		lock = func(ctx context.Context, name string, opts ...mortise.AcquireOption) (*mortise.Grant, error) {
+			return c.on.client.Acquire(ctx, name, mortise.Permits{Take: 1, Of: c.Limit}, opts...)
+		}
+	}
 	g, err := lock(ctx, cmp.Or(c.Handle, c.Name), c.options()...)
 	if err == nil {
 		c.grant, c.held, c.result.Token = g, g, uint64(g.Token())
@@ -305,6 +326,18 @@ func (c *goCall) lockAny(ctx context.Context) error {
 		c.grant, c.held, c.result.Token, c.result.Name = g, g, uint64(g.Token()), g.Name()
 	}
 	return err
+}
+
+func (c *goCall) fence(ctx context.Context, url string) (err error) {
+	if c.db == nil {
+		if c.db, err = sql.Open("pgx", url); err != nil {
+			return err
+		}
+	}
+	return fence.Table{Dialect: fence.Postgres}.Tx(ctx, c.db, c.grant, func(tx *sql.Tx) error {
+		_, err := tx.ExecContext(ctx, fencedWrite)
+		return err
+	})
 }
 
 func (c *goCall) work(ctx context.Context, partition int, g *mortise.Grant) error {

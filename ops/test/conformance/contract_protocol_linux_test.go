@@ -26,6 +26,7 @@ const (
 	opUnreserve op = "unreserve" // ends the reservation of Handle, and reports whether it was Running
 	opShow      op = "show"      // describes a strict lock, and reports its Reservation
 	opList      op = "list"      // lists the locks with the prefix Name, and reports the Reservation of the first
+	opCount     op = "count"     // lists all locks with the prefix Name, and reports their Count
 	opWatch     op = "watch"     // returns at the first state of a lock
 	opDescribe  op = "describe"  // reads a fast lock
 	opClose     op = "close"
@@ -46,6 +47,9 @@ const (
 	opExtend      op = "extend"       // extends the reservation to Duration
 	opEnd         op = "end"          // ends the reservation
 	opSetMinHold  op = "set_min_hold" // sets it to Duration, and reports whether it was Running
+	// opFence runs fencedWrite in a fenced transaction. The first opFence of a grant connects to the PostgreSQL server
+	// whose URL is Endpoint, and the others reuse that connection.
+	opFence op = "fence"
 
 	opNext   op = "next"   // returns at the next state of an opWatch, and reports its Reservation
 	opCancel op = "cancel" // cancels a Cancellable call or an opShare
@@ -54,6 +58,8 @@ const (
 	// told to stop, like work that is slow to end, and returns without an error at opLeave. That has no reply.
 	opLeave op = "leave"
 )
+
+const fencedWrite = "UPDATE counter SET n = n + 1"
 
 type request struct {
 	ID uint64 `json:"id"`
@@ -81,6 +87,8 @@ type request struct {
 	Name       string   `json:"name"`
 	Names      []string `json:"names,omitempty"`
 	Partitions int      `json:"partitions,omitempty"`
+	Mode       string   `json:"mode,omitempty"`  // of opLock: "shared", or "counted" for one permit
+	Limit      int      `json:"limit,omitempty"` // of a counted lock
 	Try        bool     `json:"try,omitempty"`
 	Timeout    millis   `json:"timeout_ms,omitempty"`
 	FastTTL    millis   `json:"fast_ttl_ms,omitempty"` // selects the fast tier
@@ -111,6 +119,7 @@ type reply struct {
 	Tokens  []uint64 `json:"tokens"` // parallel to Names
 	Handle  string   `json:"handle"`
 	Running bool     `json:"running"`
+	Count   int      `json:"count"`
 	// Reservation is also that of a "held" error.
 	Reservation *reservation `json:"reservation"`
 	// LateItems counts the items that opGenerator has produced with an invalid grant.

@@ -25,6 +25,7 @@
 //   - TestSuspension covers each way in which a suspension ends, after an outage and after a recovery.
 //   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
 //   - TestCosts counts the commands and sessions that short locks and waits need.
+//   - TestFeatures is the benchmark of `make bench-features`, and runs only with -features.
 //   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.
 //   - TestGuides runs every example of the Python and TypeScript guides.
 //   - TestReservationGuide kills a Celery task and runs a CI pipeline. TestReservationCommands checks exit codes.

@@ -69,12 +69,16 @@ cp python/tests/*.py python/examples/*.py python/pyproject.toml "$STAGE/python"
 `
 
 const installJava = `
-MAVEN_OPTS="-XX:TieredStopAtLevel=1 $MAVEN_OPTS" mvn --batch-mode --quiet -f java/client \
-	dependency:unpack-dependencies -DincludeScope=runtime \
+export MAVEN_OPTS="-XX:TieredStopAtLevel=1 $MAVEN_OPTS"
+mvn --batch-mode --quiet -f java/client dependency:unpack-dependencies -DincludeScope=runtime \
 	-DoutputDirectory="$STAGE/java" -DmarkersDirectory="$STAGE/java/markers"
-# Compiles only what the drivers use, because the fence needs optional libraries.
-javac -encoding UTF-8 -cp "$STAGE/java" -d "$STAGE/java" -sourcepath java/client/src/main/java \
+# The fence is compiled against the optional libraries, but runs without them.
+mvn --batch-mode --quiet -f java/client dependency:build-classpath -Dexcluded.scope=system \
+	-Dmdep.outputFile="$STAGE/java/libraries"
+javac -encoding UTF-8 -cp "$(cat "$STAGE/java/libraries")" -d "$STAGE/java" -sourcepath java/client/src/main/java \
 	java/client/src/test/java/conformance/*.java
+cd "$STAGE/java"
+jar xf "$(tr : '\n' < libraries | grep /org/postgresql/)" org
 `
 
 // installNode compiles the TypeScript tests and guide against the package as published.

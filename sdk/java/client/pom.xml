@@ -10,6 +10,10 @@
   <name>Mortise client</name>
   <description>The client of the Mortise lock service</description>
 
+  <properties>
+    <excluded.scope>provided</excluded.scope> <!-- of the dependency plugin -->
+  </properties>
+
   <dependencies>
     <!-- The jar contains relocated copies of the optional dependencies, which applications do not inherit. -->
     <dependency>
@@ -185,7 +189,7 @@
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
         <configuration>
-          <excludeScope>provided</excludeScope>
+          <excludeScope>${excluded.scope}</excludeScope>
           <!-- The libraries are unpacked into one directory, which must not become a module. -->
           <excludes>module-info.class</excludes>
         </configuration>

@@ -1,12 +1,14 @@
 """The contract driver of AsyncClient. ops/test/conformance/contract_protocol_linux_test.go defines its protocol."""
 
 import asyncio
+import importlib
 import sys
 from contextlib import suppress
 
-from contract_driver import BaseCall
+from contract_driver import FENCED_WRITE, BaseCall
 
 import mortise
+from mortise import fence
 
 
 class Call(BaseCall):
@@ -78,6 +80,15 @@ class Call(BaseCall):
     async def list(self):
         locks = [lock async for lock in self.on.client.list(self.name)]
         self.report(locks[0].reservation)
+
+    async def count(self):
+        self.result["count"] = len([None async for _ in self.on.client.list(self.name)])
+
+    async def fence(self):
+        asyncpg = importlib.import_module("asyncpg")  # only this op needs it
+        db = self.on.db = self.on.db or await asyncpg.connect(self.request["endpoint"])
+        async with fence.async_transaction(db, self.on.grant):
+            await db.execute(FENCED_WRITE)
 
     async def extend(self):
         await self.on.grant.extend_reservation(self.duration)

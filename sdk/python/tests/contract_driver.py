@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import importlib
 import json
 import os
 import queue
@@ -12,6 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import mortise
+from mortise import fence
 
 OUTCOMES = {
     mortise.HeldError: "held",
@@ -24,6 +26,7 @@ OUTCOMES = {
     KeyboardInterrupt: "cancelled",
     asyncio.CancelledError: "cancelled",
 }
+FENCED_WRITE = "UPDATE counter SET n = n + 1"
 calls = {}  # by ID
 
 
@@ -76,7 +79,8 @@ class BaseCall:
             self.options.update(tier="fast", ttl=self.options.pop("fast_ttl"))
         if request.get("try"):
             self.options["timeout"] = 0
-        self.client = self.grant = None
+        self.options.update({key: request[key] for key in ("mode", "limit") if key in request})
+        self.client = self.grant = self.db = None
         self.cancelled = False
         self.result = {"outcome": "ok", "late_items": 0}
         calls[request["id"]] = self
@@ -189,6 +193,15 @@ class Call(BaseCall):
 
     def list(self):
         self.report(next(self.on.client.list(self.name)).reservation)
+
+    def count(self):
+        self.result["count"] = sum(1 for _ in self.on.client.list(self.name))
+
+    def fence(self):
+        psycopg = importlib.import_module("psycopg")  # only this op needs it
+        db = self.on.db = self.on.db or psycopg.connect(self.request["endpoint"], autocommit=True)
+        with fence.transaction(db, self.on.grant):
+            db.execute(FENCED_WRITE)
 
     def extend(self):
         self.on.grant.extend_reservation(self.duration)

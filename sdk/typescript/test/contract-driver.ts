@@ -3,8 +3,9 @@
 import { EventEmitter, on, once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, HeldError } from "mortise-lock";
+import { Client, fencedTransaction, HeldError } from "mortise-lock";
 import type { Grant, Grants, Hook, LockOptions, Reservation } from "mortise-lock";
+import type pg from "pg";
 
 interface Request {
   id: number;
@@ -23,6 +24,8 @@ interface Request {
   name: string;
   names?: string[];
   partitions?: number;
+  mode?: "shared" | "counted";
+  limit?: number;
   try?: boolean;
   timeout_ms?: number;
   fast_ttl_ms?: number;
@@ -76,10 +79,11 @@ function printingHook({ hook, hook_at }: Request): Hook {
 class Call {
   readonly inbox = new EventEmitter(); // the requests for its body
   readonly cancel = new AbortController();
-  readonly result = { outcome: "ok", message: "", token: 0, tokens: [] as number[], late_items: 0 };
+  readonly result = { outcome: "ok", message: "", token: 0, tokens: [] as number[], late_items: 0, count: 0 };
   client!: Client;
   grant?: Grant;
   grants?: Grants;
+  db?: pg.Client;
   states?: ReturnType<Client["watch"]>;
 
   constructor(readonly request: Request) {}
@@ -141,6 +145,11 @@ class Call {
       case "list":
         for await (const lock of target.client.list(name)) return this.report(lock.reservation);
         return;
+      case "count":
+        for await (const _ of target.client.list(name)) this.result.count++;
+        return;
+      case "fence":
+        return target.fence(this.request.endpoint);
       case "extend":
         return target.grant!.extendReservation(duration_ms);
       case "end":
@@ -200,10 +209,20 @@ class Call {
     });
   }
 
+  async fence(url: string) {
+    if (!this.db) {
+      this.db = new (await import("pg")).default.Client(url);
+      await this.db.connect();
+    }
+    await fencedTransaction(this.db, this.grant!, () => this.db!.query("UPDATE counter SET n = n + 1"));
+  }
+
   options(): LockOptions {
     const r = this.request;
     return {
       timeoutMs: r.try ? 0 : r.timeout_ms,
+      mode: r.mode,
+      limit: r.limit,
       tier: r.fast_ttl_ms ? "fast" : "strict",
       ttlMs: r.fast_ttl_ms,
       lockDelayMs: r.lock_delay_ms,

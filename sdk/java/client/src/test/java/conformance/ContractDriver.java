@@ -2,6 +2,7 @@ package conformance;
 
 import io.github.mortiselock.ClientBuilder;
 import io.github.mortiselock.Election;
+import io.github.mortiselock.Fence;
 import io.github.mortiselock.Grant;
 import io.github.mortiselock.Grants;
 import io.github.mortiselock.LockHeldException;
@@ -16,8 +17,11 @@ import io.github.mortiselock.core.Json;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
+import java.lang.reflect.Proxy;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
+import java.sql.SQLException;
+import java.sql.Statement;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
@@ -26,6 +30,9 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import javax.sql.DataSource;
+import javax.sql.PooledConnection;
+import org.postgresql.ds.PGConnectionPoolDataSource;
 
 /**
  * The contract driver. ops/test/conformance/contract_protocol_linux_test.go defines its protocol. An instance is a
@@ -33,6 +40,7 @@ import java.util.concurrent.TimeUnit;
  */
 public final class ContractDriver {
     private static final Duration NO_LIMIT = Duration.ofDays(1);
+    private static final Fence FENCE = new Fence(Fence.Dialect.POSTGRES);
     private static final Map<String, String> OUTCOMES = Map.of(
             "LockHeldException", "held",
             "UnavailableException", "unavailable",
@@ -56,6 +64,7 @@ public final class ContractDriver {
     private final CompletableFuture<Share> share = new CompletableFuture<>();
     private volatile Grant grant;
     private volatile Grants grants;
+    private volatile DataSource database;
     private volatile LockInfo state; // the latest of a watch
     private boolean interrupted; // while the body waited for a request
 
@@ -187,6 +196,8 @@ public final class ContractDriver {
             case "claim_unreserve" -> result.put("running", on.client.unreserve(handle, options()));
             case "show" -> on.client.describe(name).reservation().ifPresent(this::report);
             case "list" -> on.client.list(name, 1).get(0).reservation().ifPresent(this::report);
+            case "count" -> result.put("count", on.client.list(name, Integer.MAX_VALUE).size());
+            case "fence" -> on.fence(request.string("endpoint"));
             case "extend" -> on.grant.extendReservation(duration("duration_ms"));
             case "end" -> on.grant.endReservation();
             case "set_min_hold" -> result.put("running", on.grant.setMinHoldAsync(duration("duration_ms")).get());
@@ -261,9 +272,12 @@ public final class ContractDriver {
 
     private LockOptions options() {
         Duration fastTtl = duration("fast_ttl_ms");
-        LockOptions options = (fastTtl.isZero() ? LockOptions.exclusive() : LockOptions.fast(fastTtl))
-                .withLockDelay(duration("lock_delay_ms"))
-                .withMaxSuspend(duration("max_suspend_ms"));
+        LockOptions options = switch (request.string("mode")) {
+            case "shared" -> LockOptions.shared();
+            case "counted" -> LockOptions.counted(1, (int) request.number("limit"));
+            default -> fastTtl.isZero() ? LockOptions.exclusive() : LockOptions.fast(fastTtl);
+        };
+        options = options.withLockDelay(duration("lock_delay_ms")).withMaxSuspend(duration("max_suspend_ms"));
         if (request.number("min_hold_ms") > 0) {
             options = options.withMinHold(duration("min_hold_ms"));
         }
@@ -272,6 +286,22 @@ public final class ContractDriver {
         }
         boolean limited = request.bool("try") || request.number("timeout_ms") > 0;
         return limited ? options.withTimeout(duration("timeout_ms")) : options;
+    }
+
+    private void fence(String url) throws SQLException {
+        if (database == null) {
+            PGConnectionPoolDataSource source = new PGConnectionPoolDataSource();
+            source.setUrl(url.replace("postgres:", "jdbc:postgresql:"));
+            PooledConnection pooled = source.getPooledConnection();
+            // A pool of one connection. The fence calls only getConnection.
+            database = (DataSource) Proxy.newProxyInstance(ClassLoader.getSystemClassLoader(),
+                    new Class<?>[] {DataSource.class}, (proxy, method, args) -> pooled.getConnection());
+        }
+        FENCE.transaction(database, grant, connection -> {
+            try (Statement write = connection.createStatement()) {
+                return write.executeUpdate("UPDATE counter SET n = n + 1");
+            }
+        });
     }
 
     private void campaign(String name) throws InterruptedException {
