@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	// minHeadroom keeps a small heap from being collected every few seconds.
-	minHeadroom = 128 << 20
+	// minHeadroom keeps a small heap from being collected too often. A leader allocates it in about 10,000 pairs.
+	minHeadroom = 32 << 20
+	// maxExcess is how far the headroom may exceed the live heap.
+	maxExcess = 512 << 20
 	// minHeap is the runtime's minimum heap size, to which it also applies the GC percentage.
 	minHeap = 4 << 20
 	// pollInterval is how often the heap size is read. The runtime's own trigger covers faster growth.
@@ -67,5 +69,5 @@ func (t *tuner) poll() {
 // proportional to the bytes scanned. Lock tables have no pointers and are not scanned, so a heap that
 // consists mostly of them is cheap to collect and is not allowed to double.
 func headroom(live, scanned uint64) uint64 {
-	return max(minHeadroom, min(2*scanned, live+4*minHeadroom), live/4)
+	return max(minHeadroom, min(2*scanned, live+maxExcess), live/8)
 }

@@ -8,7 +8,7 @@ import (
 
 func TestHeadroom(t *testing.T) {
 	for _, c := range []struct{ live, scanned, want uint64 }{ // MiB
-		{4, 4, 128}, {400, 10, 128}, {400, 100, 200}, {400, 400, 800}, {4000, 4000, 4512}, {4000, 10, 1000},
+		{4, 4, 32}, {400, 10, 50}, {400, 100, 200}, {400, 400, 800}, {4000, 4000, 4512}, {4000, 10, 500},
 	} {
 		if got := headroom(c.live<<20, c.scanned<<20) >> 20; got != c.want {
 			t.Errorf("headroom(%d, %d) = %d, want %d", c.live, c.scanned, got, c.want)
@@ -24,7 +24,7 @@ func TestCollectsBeforeTheRuntime(t *testing.T) {
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	var tuner tuner
-	for range 300 {
+	for range 75 {
 		tuner.poll()
 		garbage = make([]byte, 1<<20)
 	}

@@ -206,8 +206,8 @@ func (x *Ordered) From(key []byte) iter.Seq[uint32] {
 	}
 }
 
-// Share returns the percentage of the leaves that can have keys with a prefix, or 100 if there is no leaf. The keys must
-// be UTF-8.
+// Share returns the percentage of the leaves that can have keys with a prefix, or 100 if there is no leaf. The keys
+// must be UTF-8.
 func (x *Ordered) Share(prefix []byte) (percent int) {
 	if len(x.root) == 0 {
 		return 100
