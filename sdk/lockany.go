@@ -45,6 +45,8 @@ const (
 	rosterSuffix, turnSuffix = "-busy", "-turn"
 	// guesses is how often a caller follows the roster, before it assumes that unlisted names are in use.
 	guesses = 16
+	// sampleSize is the number of unlisted names that a guess describes, if an earlier guess has failed.
+	sampleSize = 32
 	// listingDelay is the age from which an unlisted hold is assumed to be that of another program.
 	listingDelay = time.Second
 	// probeLimit is how long a shard that does not answer can keep a caller from the names of other shards.
@@ -73,7 +75,7 @@ func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []
 	}()
 	var won *Grant
 	if wait {
-		won, err = p.await(inner)
+		won, err = p.await(inner, uint64(permit.Token()))
 	} else {
 		won, err = p.tryFree(inner, names)
 	}
@@ -112,17 +114,10 @@ func (p *namePool) explain(ctx context.Context, err error) error {
 	return fmt.Errorf("mortise: none of the %d names is free: %w", len(p.names), err)
 }
 
-// await finds a name for a caller that has a permit. Unless other programs use the names, a guess succeeds.
-func (p *namePool) await(ctx context.Context) (*Grant, error) {
-	for range guesses {
-		g, err := p.guess(ctx)
-		if g != nil || exceedsHolds(err) || err != nil && ctx.Err() != nil && !errors.Is(err, errTurnTaken) {
-			return g, err
-		}
-		held, ok := errors.AsType[*HeldError](err)
-		if errors.Is(err, errTurnTaken) || ok && (held.Reservation != nil || held.Holder.HeldFor > listingDelay) {
-			break
-		}
+// await finds a name for a caller whose permit has the given token. If a name is free, a guess usually succeeds.
+func (p *namePool) await(ctx context.Context, token uint64) (*Grant, error) {
+	if g, err := p.guess(ctx, token); g != nil || err != nil {
+		return g, err
 	}
 	turn, err := p.c.Lock(ctx, p.name+turnSuffix, WithOnQueued(p.onQueued))
 	if err != nil {
@@ -131,35 +126,79 @@ func (p *namePool) await(ctx context.Context) (*Grant, error) {
 	defer turn.discard()
 	probe, cancel := context.WithTimeout(ctx, 2*probeLimit)
 	defer cancel()
-	if g, _ := p.tryFree(probe, p.unlisted(probe)); g != nil {
+	roster, _ := p.c.Describe(probe, p.name+rosterSuffix)
+	if g, _ := p.tryFree(probe, p.unlisted(roster)); g != nil {
 		return g, nil
 	}
 	return p.awaitAll(ctx)
 }
 
-// errTurnTaken means that a guess could pass an earlier caller.
-var errTurnTaken = errors.New("mortise: earlier callers have found no name")
+// guess tries unlisted names. It returns neither a grant nor an error if the caller needs the turn.
+func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
+	var sample []string
+	foreign := map[string]bool{} // the names that other programs hold or reserve
+	for attempt := range uint64(guesses) {
+		states := p.describe(ctx, append([]string{p.name + rosterSuffix, p.name + turnSuffix}, sample...))
+		var free []string
+		busy := map[string]bool{}
+		for i, state := range states[2:] {
+			if inUse(state) {
+				busy[sample[i]] = true
+			} else if state.Name != "" {
+				free = append(free, sample[i])
+			}
+			if isForeign(state) {
+				foreign[sample[i]] = true
+			}
+		}
+		unlisted := slices.DeleteFunc(p.unlisted(states[0]), func(name string) bool { return foreign[name] })
+		// A guess must not pass the earlier callers that have found no name.
+		if len(states[1].Holders) > 0 || len(foreign) > 0 && len(unlisted)+len(free) == 0 {
+			break
+		}
+		sample = nil
+		for _, i := range rand.Perm(len(unlisted))[:min(len(unlisted), sampleSize)] {
+			sample = append(sample, unlisted[i])
+		}
+		if len(free) == 0 {
+			free = slices.DeleteFunc(unlisted, func(name string) bool { return busy[name] })
+		}
+		if len(free) == 0 {
+			continue
+		}
+		// Callers that arrive together have consecutive tokens, and so choose different names.
+		try, cancel := context.WithTimeout(ctx, probeLimit)
+		g, err := p.c.TryLock(try, free[(token+attempt)%uint64(len(free))], p.opts...)
+		cancel()
+		if g != nil || exceedsHolds(err) || ctx.Err() != nil {
+			return g, err
+		}
+	}
+	return nil, nil
+}
 
-// guess tries a random name that the roster does not list. It returns neither a grant nor an error if there is none.
-func (p *namePool) guess(ctx context.Context) (*Grant, error) {
+func inUse(l LockInfo) bool { return len(l.Holders)+l.Waiters > 0 || l.DelayRemaining > 0 }
+
+// isForeign reports whether another program seems to hold or reserve a name that the roster has not listed.
+func isForeign(l LockInfo) bool {
+	return l.Reservation != nil || len(l.Holders) > 0 && l.Holders[0].HeldFor > listingDelay
+}
+
+// describe reads locks at once. An unknown state has no name; a caller need not have the verb read.
+func (p *namePool) describe(ctx context.Context, names []string) []LockInfo {
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
-	var turn LockInfo
+	states := make([]LockInfo, len(names))
 	var wg sync.WaitGroup
-	wg.Go(func() { turn, _ = p.c.Describe(ctx, p.name+turnSuffix) })
-	unlisted := p.unlisted(ctx)
-	wg.Wait()
-	if len(turn.Holders) > 0 {
-		return nil, errTurnTaken
-	} else if len(unlisted) == 0 {
-		return nil, nil
+	for i, name := range names {
+		wg.Go(func() { states[i], _ = p.c.Describe(ctx, name) })
 	}
-	return p.c.TryLock(ctx, unlisted[rand.N(len(unlisted))], p.opts...)
+	wg.Wait()
+	return states
 }
 
 // unlisted returns the names that the roster does not list.
-func (p *namePool) unlisted(ctx context.Context) (names []string) {
-	roster, _ := p.c.Describe(ctx, p.name+rosterSuffix) // a caller need not have the verb read
+func (p *namePool) unlisted(roster LockInfo) (names []string) {
 	listed := map[string]bool{}
 	for _, h := range roster.Holders {
 		listed[h.Value] = true
@@ -175,18 +214,8 @@ func (p *namePool) unlisted(ctx context.Context) (names []string) {
 // tryFree tries the names that are not known to be in use. It tries one name at a time, because a surplus grant could
 // make the try of another caller fail.
 func (p *namePool) tryFree(ctx context.Context, names []string) (*Grant, error) {
-	probe, cancel := context.WithTimeout(ctx, probeLimit)
-	defer cancel()
-	states := make([]LockInfo, len(names)) // without a name if unknown
-	var wg sync.WaitGroup
-	for i, name := range names {
-		wg.Go(func() { states[i], _ = p.c.Describe(probe, name) })
-	}
-	wg.Wait()
-	free := func(i int) bool {
-		return len(states[i].Holders)+states[i].Waiters == 0 && states[i].DelayRemaining == 0
-	}
-	order := append(shuffled(len(states), func(i int) bool { return states[i].Name != "" && free(i) }),
+	states := p.describe(ctx, names)
+	order := append(shuffled(len(states), func(i int) bool { return states[i].Name != "" && !inUse(states[i]) }),
 		shuffled(len(states), func(i int) bool { return states[i].Name == "" })...)
 	for _, i := range order {
 		if g, err := p.c.TryLock(ctx, names[i], p.opts...); !errors.Is(err, ErrHeld) {

@@ -147,6 +147,24 @@ func lockAnyFillsPool(t *trial) {
 	t.awaitInUse()
 }
 
+// lockAnyRoundTrips allows one round trip per caller. A caller that takes the turn needs several.
+func lockAnyRoundTrips(t *trial) {
+	const callers, roundTrip = 20, 400 * time.Millisecond
+	t.useOwnProcess()
+	c, names := t.open(request{}), t.set(2*callers)
+	for _, name := range names[callers:] {
+		_, err := t.rival.Reserve(t.test.Context(), name, time.Hour)
+		t.require(err == nil, "the rival: %v", err)
+	}
+	c.works()
+	c.setLink(condition{delay: roundTrip})
+	jobs := c.startAll(callers, func(int) request { return request{Op: opLockAny, Names: names} })
+	for _, job := range awaitAll(jobs) {
+		t.require(job.took < callers*roundTrip, "took %.1f round trips", job.took.Seconds()/roundTrip.Seconds())
+	}
+	c.setLink(condition{})
+}
+
 // lockAnyKeepsOrder alternates between the SDK and Go. One name is out of service, so one caller has a useless permit.
 func lockAnyKeepsOrder(t *trial) {
 	names := []string{t.name + "/\U0001F512", t.name + "/\uFF21"} // their order differs in UTF-16

@@ -18,6 +18,8 @@ const rosterSuffix = "-busy";
 const turnSuffix = "-turn";
 /** How often a caller follows the roster, before it assumes that unlisted names are in use. */
 const guesses = 16;
+/** The number of unlisted names that a guess describes, if an earlier guess has failed. */
+const sampleSize = 32;
 /** The age from which an unlisted hold is assumed to be that of another program. */
 const listingDelayMs = 1000;
 /** How long a shard that does not answer can keep a caller from the names of other shards. */
@@ -32,6 +34,11 @@ export function poolName(names: string[]): string {
 
 function isFree({ holders, waiters, delayedMs, reservation }: LockInfo): boolean {
   return holders.length === 0 && waiters === 0 && delayedMs === 0 && !reservation;
+}
+
+/** Returns whether another program seems to hold or reserve a name that the roster has not listed. */
+function isForeign({ holders, reservation }: LockInfo): boolean {
+  return Boolean(reservation) || holders.some((holder) => holder.heldForMs > listingDelayMs);
 }
 
 /** The state of one call of lockAny. */
@@ -55,7 +62,7 @@ export class Pool {
     let permit: Grant | undefined;
     try {
       permit = await this.enter(this.name, { mode: "counted", limit: names.length });
-      const grant = await (bounds.waits ? this.wait() : this.tryFree(names, bounds));
+      const grant = await (bounds.waits ? this.wait(permit.token) : this.tryFree(names, bounds));
       void this.occupy(names.indexOf(grant.name), permit, grant.hold.ended);
       return grant;
     } catch (e) {
@@ -79,9 +86,9 @@ export class Pool {
     }
   }
 
-  /** Finds a name for a caller that has a permit. */
-  private async wait(): Promise<Grant> {
-    const guessed = await this.guess();
+  /** Finds a name for a caller whose permit has the given token. */
+  private async wait(token: number): Promise<Grant> {
+    const guessed = await this.guess(token);
     if (guessed) return guessed;
     const turn = await this.enter(this.name + turnSuffix, {});
     try {
@@ -92,20 +99,30 @@ export class Pool {
     }
   }
 
-  /** Tries random unlisted names. That succeeds unless other programs use the names, or earlier callers have none. */
-  private async guess(): Promise<Grant | undefined> {
-    let tried: string | undefined;
-    for (let i = 0; i < guesses && !this.busy?.reservation; i++) {
+  /** Tries unlisted names. Returns undefined if the caller needs the turn. */
+  private async guess(token: number): Promise<Grant | undefined> {
+    let sample: string[] = [];
+    const foreign = new Set<string>();
+    for (let attempt = 0; attempt < guesses; attempt++) {
       const bounds = tryWithin(this.bounds, probeMs);
-      const [unlisted, turn, previous] = await Promise.all([
+      const [offRoster, turn, ...states] = await Promise.all([
         this.unlisted(bounds),
         this.describe(this.name + turnSuffix, bounds),
-        tried ? this.describe(tried, bounds) : undefined, // the response to a try lacks the age of the hold
+        ...sample.map((name) => this.describe(name, bounds)),
       ]);
-      if (turn?.holders.length || previous?.holders.some((holder) => holder.heldForMs > listingDelayMs)) break;
-      tried = unlisted[Math.floor(Math.random() * unlisted.length)];
+      const known = sample.filter((_, i) => states[i]);
+      for (const name of sample.filter((_, i) => states[i] && isForeign(states[i]))) foreign.add(name);
+      const unlisted = offRoster.filter((name) => !foreign.has(name));
+      let free = sample.filter((_, i) => states[i] && isFree(states[i]));
+      // A guess must not pass the earlier callers that have found no name.
+      if (turn?.holders.length || (foreign.size > 0 && unlisted.length + free.length === 0)) break;
+      const order = shuffled(unlisted.length, () => true);
+      sample = order.slice(0, sampleSize).map((i) => unlisted[i]);
+      if (free.length === 0) free = unlisted.filter((name) => !known.includes(name));
+      // Callers that arrive together have consecutive tokens, and so choose different names.
+      const choice = free[(token + attempt) % free.length];
       try {
-        if (tried) return await this.tryName(tried, bounds);
+        if (choice) return await this.tryName(choice, tryWithin(this.bounds, probeMs));
       } catch (e) {
         if (exceedsHolds(e)) throw e;
       }

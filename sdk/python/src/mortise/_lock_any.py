@@ -18,6 +18,7 @@ from ._options import MAX_NAME_BYTES, LockOptions
 MAX_NAMES = 1000  # a Describe lists no more holders
 _ROSTER, _TURN = "-busy", "-turn"
 _GUESSES = 16  # how often a caller follows the roster, before it assumes that unlisted names are in use
+_SAMPLE_SIZE = 32  # the number of unlisted names that a guess describes, if an earlier guess has failed
 _LISTING_DELAY = 1  # the age from which an unlisted hold is assumed to be that of another program
 _PROBE_LIMIT = 1  # how long a shard that does not answer can keep a caller from the names of other shards
 
@@ -26,6 +27,15 @@ def pool_name(names: Sequence[str]) -> str:
     """Return the semaphore's name. It begins with the first name, so that the same access rules and quotas cover it."""
     suffix = f"#pool-{hashlib.sha256('\n'.join(names).encode()).hexdigest()[:16]}"
     return names[0].encode()[: MAX_NAME_BYTES - len(suffix + _ROSTER)].decode(errors="ignore") + suffix
+
+
+def _in_use(state: LockInfo) -> bool:
+    return bool(state.holders or state.waiters or state.delayed or state.reservation)
+
+
+def _is_foreign(state: LockInfo) -> bool:
+    """Return whether another program seems to hold or reserve a name that the roster has not listed."""
+    return bool(state.reservation) or any(holder.held_for > _LISTING_DELAY for holder in state.holders)
 
 
 class Pool:
@@ -54,7 +64,7 @@ class Pool:
         counted: LockOptions = {**self._internal, "mode": "counted", "limit": len(self._names)}
         try:
             permit = await self._enter(self._name, counted)
-            won = await (self._find() if waits else self._try_free(self._names, self._until))
+            won = await (self._find(permit.token) if waits else self._try_free(self._names, self._until))
         except Exception as e:
             if permit:
                 engine.release(permit)
@@ -87,9 +97,9 @@ class Pool:
         except HeldError:
             raise HeldError(f"lock {self._names[0]!r} is held") from None
 
-    async def _find(self) -> Acquired:
-        """Find a name for a caller that has a permit. Unless other programs use the names, a guess succeeds."""
-        if won := await self._guess():
+    async def _find(self, token: int) -> Acquired:
+        """Find a name for a caller whose permit has the given token. If a name is free, a guess usually succeeds."""
+        if won := await self._guess(token):
             return won
         turn = await self._enter(self._name + _TURN, self._internal)
         try:
@@ -101,22 +111,25 @@ class Pool:
         finally:
             self._engine.release(turn)
 
-    async def _guess(self) -> Acquired | None:
-        tried: list[str] = []  # the previous guess, whose refusal lacks the age of the hold
-        for _ in range(_GUESSES):
-            until = self._within(_PROBE_LIMIT)
-            roster, turn, *previous = await self._describe([self._name + _ROSTER, self._name + _TURN, *tried], until)
-            if turn and turn.holders:  # a guess could pass an earlier caller
+    async def _guess(self, token: int) -> Acquired | None:
+        """Try unlisted names. Return None if the caller needs the turn."""
+        sample: list[str] = []
+        foreign: set[str] = set()
+        for attempt in range(_GUESSES):
+            watched = [self._name + _ROSTER, self._name + _TURN, *sample]
+            roster, turn, *states = await self._describe(watched, self._within(_PROBE_LIMIT))
+            known = {name: state for name, state in zip(sample, states, strict=True) if state}
+            foreign.update(name for name, state in known.items() if _is_foreign(state))
+            unlisted = [name for name in self._unlisted(roster) if name not in foreign]
+            free = [name for name, state in known.items() if not _in_use(state)]
+            # A guess must not pass the earlier callers that have found no name.
+            if (turn and turn.holders) or (foreign and not unlisted and not free):
                 break
-            if any(holder.held_for > _LISTING_DELAY for info in previous if info for holder in info.holders):
-                break
+            sample = self._engine.rng.sample(unlisted, min(len(unlisted), _SAMPLE_SIZE))
             try:
-                if unlisted := self._unlisted(roster):
-                    tried = [self._engine.rng.choice(unlisted)]
-                    return await self._try(tried[0], until)
-            except HeldError as e:
-                if e.reservation:
-                    break
+                if free := free or [name for name in unlisted if name not in known]:
+                    # Callers that arrive together have consecutive tokens, and so choose different names.
+                    return await self._try(free[(token + attempt) % len(free)], self._within(_PROBE_LIMIT))
             except MortiseError as e:
                 if exceeds_holds(e):
                     raise
@@ -148,7 +161,7 @@ class Pool:
     async def _try_free(self, names: Sequence[str], until: float) -> Acquired:
         """Try the names that may be free. It tries one at a time, because a surplus grant could fail another try."""
         states = list(zip(names, await self._describe(names, min(self._within(_PROBE_LIMIT), until)), strict=True))
-        free = [name for name, s in states if s and not (s.holders or s.waiters or s.delayed)]
+        free = [name for name, s in states if s and not _in_use(s)]
         for candidates in (free, [name for name, s in states if not s]):
             for name in self._engine.rng.sample(candidates, len(candidates)):
                 with suppress(HeldError):

@@ -3,12 +3,14 @@ package io.github.mortiselock;
 import io.github.mortiselock.core.Core;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.Collections;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -17,6 +19,8 @@ import java.util.stream.Stream;
 final class LockAny {
     /** How often a caller follows the roster, before it assumes that unlisted names are in use. */
     private static final int GUESSES = 16;
+    /** The number of unlisted names that a guess describes, if an earlier guess has failed. */
+    private static final int SAMPLE_SIZE = 32;
     /** The age from which an unlisted hold is assumed to be that of another program. */
     private static final Duration LISTING_DELAY = Duration.ofSeconds(1);
     /** How long a shard that does not answer can keep a caller from the names of other shards. */
@@ -42,8 +46,8 @@ final class LockAny {
         try {
             LockOptions counted = LockOptions.counted(1, pool.names().size());
             PendingGrant permit = start(pool.semaphore(), waits ? limit.waiting(counted) : counted);
-            MortiseClient.await(permit);
-            PendingGrant won = waits ? await() : tryFree(pool.names(), limit);
+            long token = MortiseClient.await(permit).token();
+            PendingGrant won = waits ? await(token) : tryFree(pool.names(), limit);
             Grant grant = MortiseClient.handOver(MortiseClient.awaitGrant(won));
             occupy(grant, permit);
             surplus.removeAll(List.of(permit, won));
@@ -72,9 +76,9 @@ final class LockAny {
         return surplus.getLast();
     }
 
-    /** Finds a name for a caller that has a permit. */
-    private PendingGrant await() throws InterruptedException {
-        Optional<PendingGrant> guessed = guess();
+    /** Finds a name for a caller whose permit has the given token. */
+    private PendingGrant await(long token) throws InterruptedException {
+        Optional<PendingGrant> guessed = guess(token);
         if (guessed.isPresent()) {
             return guessed.get();
         }
@@ -87,30 +91,60 @@ final class LockAny {
         }
     }
 
-    /** Tries random unlisted names. That succeeds unless other programs use the names, or earlier callers have none. */
-    private Optional<PendingGrant> guess() throws InterruptedException {
-        List<String> watched = List.of(pool.roster(), pool.turn());
-        for (int i = 0; i < GUESSES && !limit.passed() && (busy == null || busy.reservation().isEmpty()); i++) {
-            TimeLimit guess = limit.within(PROBE_NANOS);
-            List<Optional<LockInfo>> states = describe(watched, guess);
-            if (holders(states.get(1)).findAny().isPresent() || states.size() > 2
-                    && holders(states.get(2)).anyMatch(holder -> holder.heldFor().compareTo(LISTING_DELAY) > 0)) {
+    /** Tries unlisted names. The result is empty if the caller needs the turn. */
+    private Optional<PendingGrant> guess(long token) throws InterruptedException {
+        List<String> sample = List.of();
+        Set<String> foreign = new HashSet<>();
+        for (int attempt = 0; attempt < GUESSES && !limit.passed(); attempt++) {
+            List<String> watched = Stream.concat(sample.stream(), Stream.of(pool.turn(), pool.roster())).toList();
+            List<Optional<LockInfo>> states = describe(watched, limit.within(PROBE_NANOS));
+            foreign.addAll(select(sample, states, LockAny::isForeign));
+            List<String> unlisted = without(unlisted(states.getLast()), foreign);
+            List<String> free = select(sample, states, state -> !inUse(state));
+            // A guess must not pass the earlier callers that have found no name.
+            if (holders(states.get(sample.size())).findAny().isPresent()
+                    || !foreign.isEmpty() && unlisted.isEmpty() && free.isEmpty()) {
                 break;
             }
-            List<String> unlisted = unlisted(states.getFirst());
-            if (!unlisted.isEmpty()) {
-                String name = unlisted.get(ThreadLocalRandom.current().nextInt(unlisted.size()));
-                watched = List.of(pool.roster(), pool.turn(), name); // the response to a try lacks the age of the hold
-                try {
-                    return Optional.of(tryName(name, guess));
-                } catch (MortiseException e) {
-                    if (QuotaException.exceedsHolds(e)) {
-                        throw e;
-                    }
+            if (free.isEmpty()) {
+                free = without(unlisted, select(sample, states, LockAny::inUse));
+            }
+            sample = sampleOf(unlisted);
+            try {
+                if (!free.isEmpty()) {
+                    // Callers that arrive together have consecutive tokens, and so choose different names.
+                    String name = free.get(Math.floorMod(token + attempt, free.size()));
+                    return Optional.of(tryName(name, limit.within(PROBE_NANOS)));
+                }
+            } catch (MortiseException e) {
+                if (QuotaException.exceedsHolds(e)) {
+                    throw e;
                 }
             }
         }
         return Optional.empty();
+    }
+
+    /** Returns the names whose state is known and passes a test. */
+    private static List<String> select(List<String> names, List<Optional<LockInfo>> states, Predicate<LockInfo> test) {
+        IntStream indexes = IntStream.range(0, names.size());
+        return indexes.filter(i -> states.get(i).filter(test).isPresent()).mapToObj(names::get).toList();
+    }
+
+    private static List<String> without(List<String> names, Collection<String> excluded) {
+        return names.stream().filter(name -> !excluded.contains(name)).toList();
+    }
+
+    private static List<String> sampleOf(List<String> names) {
+        List<String> shuffled = new ArrayList<>(names);
+        Collections.shuffle(shuffled);
+        return shuffled.subList(0, Math.min(names.size(), SAMPLE_SIZE));
+    }
+
+    /** Returns whether another program seems to hold or reserve a name that the roster has not listed. */
+    private static boolean isForeign(LockInfo info) {
+        return info.reservation().isPresent()
+                || info.holders().stream().anyMatch(holder -> holder.heldFor().compareTo(LISTING_DELAY) > 0);
     }
 
     /** Describes locks at once. A state is absent after any error, because a caller need not have the verb read. */
