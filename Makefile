@@ -61,6 +61,7 @@ site-serve: site ## Build the site and serve it on http://127.0.0.1:7480/mortise
 
 generate: $(BIN)/.tools $(BIN)/.buf ## Regenerate the code that comes from .proto files and from go:generate lines
 	buf generate
+	buf generate --template internal/proto/buf.gen.yaml
 	go generate ./...
 
 tools: system-tools lint-tools ## Install the pinned tools into the checkout and, as root, the missing Debian packages

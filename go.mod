@@ -22,6 +22,7 @@ require (
 	github.com/mortise-lock/mortise/sdk v0.2.0
 	github.com/mortise-lock/mortise/sdk/redislock v0.2.0
 	github.com/pbnjay/memory v0.0.0-20210728143218-7b4eea64cf58
+	github.com/planetscale/vtprotobuf v0.6.1
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/common v0.75.0
 	github.com/prometheus/procfs v0.23.0

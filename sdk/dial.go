@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/wire"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
@@ -37,7 +36,7 @@ var commonDialOptions = []grpc.DialOption{
 	grpc.WithIdleTimeout(connIdleTimeout),
 	grpc.WithDisableServiceConfig(),
 	grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connWindow),
-	grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes), grpc.ForceCodecV2(wire.NewCodec())),
+	grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
 	grpc.WithDisableRetry(), // the SDK has its own retry logic
 	grpc.WithWriteBufferSize(bufferBytes),
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/proto/wire"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -78,7 +77,7 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 			"the new leader of shard %d is fetching the fast locks; retry shortly", s.shard)
 		return
 	}
-	wrapper, result := wire.Pair[nodev1.Response_Fast, nodev1.FastResult]()
+	result := new(nodev1.FastResult)
 	switch fast.Verb(op.Verb) {
 	case fast.Acquire:
 		resp.Failure = s.quotas.checkFast(op.Name, ttl)
@@ -104,7 +103,7 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 			result.Ok, result.Holder = true, s.holder(l)
 		}
 	}
-	resp.Result, wrapper.Fast = wrapper, result
+	resp.Result = &nodev1.Response_Fast{Fast: result}
 }
 
 func (s *fastServer) holder(l *fastlock.Lock) *lockv1.Holder {

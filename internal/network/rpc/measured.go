@@ -1,9 +1,8 @@
 package rpc
 
 import (
-	"bytes"
+	"errors"
 
-	"github.com/mortise-lock/mortise/proto/wire"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 )
@@ -18,21 +17,16 @@ type Measured struct {
 	Reserve func(bytes int) bool
 }
 
-// maxPooledBytes is the largest size class of gRPC's buffer pool below 1 MiB, which it would use for a longer message.
-const maxPooledBytes = 32 << 10
-
-func (c boundedCodec) Marshal(v any) (data mem.BufferSlice, err error) {
+func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*Measured)
 	if !ok {
-		return c.Codec.Marshal(v)
+		return c.codec.Marshal(v)
 	}
-	err = wire.Encode(m.Message, func(b []byte) {
-		m.Report(len(b))
-		if len(b) > maxPooledBytes {
-			data = mem.BufferSlice{mem.SliceBuffer(bytes.Clone(b))}
-		} else {
-			data = wire.CopyToBuffer(b)
-		}
-	})
-	return data, err
+	buffer, b := newBuffer(proto.Size(m.Message))
+	m.Report(len(b))
+	encoded, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b[:0], m.Message)
+	if err == nil && len(encoded) != len(b) {
+		err = errors.New("the message changed while it was encoded")
+	}
+	return buffer, err
 }

@@ -4,9 +4,6 @@ import (
 	"cmp"
 	"context"
 	"io"
-
-	"github.com/mortise-lock/mortise/proto/wire"
-	"google.golang.org/protobuf/proto"
 )
 
 // Stream is one end of a bidirectional call, over gRPC or a Pipe. Send and Recv may each be called by one goroutine at
@@ -49,11 +46,13 @@ func (p pipeEnd[In, Out]) Recv() (*In, error) {
 // Send passes a copy, because a sender may retain parts of a message and a receiver may modify them.
 func (p pipeEnd[In, Out]) Send(m *Out) error {
 	received := new(Out)
-	var decodeErr error
-	err := wire.Encode(any(m).(proto.Message), func(b []byte) {
-		decodeErr = wire.Decode(b, any(received).(proto.Message))
-	})
-	if err = cmp.Or(err, decodeErr, context.Cause(p.ctx)); err != nil {
+	c := newCodec()
+	data, err := c.Marshal(m)
+	defer data.Free()
+	if err == nil {
+		err = c.Unmarshal(data, received)
+	}
+	if err = cmp.Or(err, context.Cause(p.ctx)); err != nil {
 		return err
 	}
 	select {

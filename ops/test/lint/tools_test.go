@@ -111,12 +111,14 @@ func TestToolDocumentLinks(t *testing.T) {
 
 func TestToolGeneratedCodeIsFresh(t *testing.T) {
 	out := t.TempDir()
-	cmd := exec.Command(tool(t, "buf"), "generate", "-o", out)
-	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tool(t, "protoc-gen-go"))+string(os.PathListSeparator)+
-		os.Getenv("PATH"))
-	if msg, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("buf generate: %v\n%s", err, msg)
+	for _, template := range []string{"buf.gen.yaml", "internal/proto/buf.gen.yaml"} {
+		cmd := exec.Command(tool(t, "buf"), "generate", "--template", template, "-o", out)
+		cmd.Dir = root
+		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tool(t, "protoc-gen-go"))+string(os.PathListSeparator)+
+			os.Getenv("PATH"))
+		if msg, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("buf generate: %v\n%s", err, msg)
+		}
 	}
 	fresh := map[string]bool{}
 	err := filepath.WalkDir(out, func(full string, d fs.DirEntry, err error) error {

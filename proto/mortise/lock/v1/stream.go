@@ -1,9 +1,6 @@
 package lockv1
 
-import (
-	"github.com/mortise-lock/mortise/proto/wire"
-	"google.golang.org/protobuf/proto"
-)
+import "google.golang.org/protobuf/proto"
 
 // NewCall returns a Call without an ID. Its request is unset unless request belongs to a unary method of LockService.
 func NewCall(request proto.Message) *Call {
@@ -13,13 +10,9 @@ func NewCall(request proto.Message) *Call {
 	case *KeepAliveRequest:
 		return &Call{Request: &Call_KeepAlive{m}}
 	case *AcquireRequest:
-		c, kind := wire.Pair[Call, Call_Acquire]()
-		c.Request, kind.Acquire = kind, m
-		return c
+		return &Call{Request: &Call_Acquire{m}}
 	case *ReleaseRequest:
-		c, kind := wire.Pair[Call, Call_Release]()
-		c.Request, kind.Release = kind, m
-		return c
+		return &Call{Request: &Call_Release{m}}
 	case *CancelRequest:
 		return &Call{Request: &Call_Cancel{m}}
 	case *CloseSessionRequest:
@@ -101,13 +94,9 @@ func NewReply(result proto.Message) *Reply {
 	case *KeepAliveResponse:
 		return &Reply{Result: &Reply_KeepAlive{m}}
 	case *AcquireResponse:
-		r, kind := wire.Pair[Reply, Reply_Acquire]()
-		r.Result, kind.Acquire = kind, m
-		return r
+		return &Reply{Result: &Reply_Acquire{m}}
 	case *ReleaseResponse:
-		r, kind := wire.Pair[Reply, Reply_Release]()
-		r.Result, kind.Release = kind, m
-		return r
+		return &Reply{Result: &Reply_Release{m}}
 	case *CancelResponse:
 		return &Reply{Result: &Reply_Cancel{m}}
 	case *CloseSessionResponse:
