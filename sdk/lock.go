@@ -301,7 +301,7 @@ func (s *Session) acquireStrict(
 	return g.await(ctx, call, set.onQueued)
 }
 
-// outageCause returns what keeps an acquire from the lock's queue, or nil if it is queued and being renewed.
+// outageCause returns the fault that keeps an acquire from the lock's queue, or its wait from being renewed, or nil.
 func (s *Session) outageCause(g *Grant, call *acquireCall) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -314,6 +314,8 @@ func (s *Session) outageCause(g *Grant, call *acquireCall) error {
 		return g.errorOf(rejected)
 	case outage != nil:
 		return fmt.Errorf("%w: %w", ErrUnavailable, outage)
+	case !late && s.core.Responsive(s.clock()):
+		return nil // the acquire is behind the client's other calls, or has just been sent
 	}
 	return ErrUnavailable
 }

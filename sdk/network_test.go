@@ -3,16 +3,19 @@ package mortise
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	"google.golang.org/grpc"
 )
 
@@ -63,6 +66,31 @@ func TestWaitsForALateServiceWithAWarning(t *testing.T) {
 					t.Errorf("got %d warnings, want one with the cause", n)
 				}
 			})
+		})
+	}
+}
+
+func TestBurstOverASlowLinkCausesNoWarning(t *testing.T) {
+	for _, tier := range []Tier{Strict, Fast} {
+		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+			log, lines := newWarningLog()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			var sent [fast.Describe + 1]atomic.Int32
+			slow := []grpc.DialOption{grpc.WithContextDialer(b.dial), withSlowFastStreams(nil, &sent)}
+			c, start := b.open(Config{Endpoints: oneGateway, Logger: log, DialOptions: slow}), time.Now()
+			var calls sync.WaitGroup
+			for i := range 40 {
+				calls.Go(func() {
+					if _, err := c.Lock(ctx, fmt.Sprint(i), WithTier(tier)); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			calls.Wait()
+			if took := time.Since(start); took < warningDelay || len(lines) > 0 {
+				t.Errorf("%v: got %d warnings in %v", tier, len(lines), took)
+			}
 		})
 	}
 }

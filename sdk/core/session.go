@@ -87,6 +87,11 @@ func (s *Session) Live() bool {
 	return s.isOpen() && g != nil && g.stream != nil && g.stream.responded
 }
 
+// Responsive reports whether the preferred gateway has responded within the last second.
+func (s *Session) Responsive(now Time) bool {
+	return s.Live() && now-s.failover.preferred.respondedAt < time.Second
+}
+
 // Gateway returns the preferred gateway, as in Dial. While no gateway is preferred, it returns the gateway that was
 // tried last.
 func (s *Session) Gateway() int { return cmp.Or(s.failover.preferred, s.failover.cursor).index }
