@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc"
 )
 
@@ -70,17 +70,34 @@ func TestWaitsForALateServiceWithAWarning(t *testing.T) {
 	}
 }
 
+// A slowStream delays each frame, and limits the window, so that a small burst takes many round trips.
+type slowStream struct{ grpc.ClientStream }
+
+func openSlowStream(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	return slowStream{s}, err
+}
+
+func (s slowStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	time.Sleep(100 * time.Millisecond)
+	m.(*lockv1.StreamResponse).Window = 4
+	return err
+}
+
 func TestBurstOverASlowLinkCausesNoWarning(t *testing.T) {
 	for _, tier := range []Tier{Strict, Fast} {
 		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 			log, lines := newWarningLog()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			var sent [fast.Describe + 1]atomic.Int32
-			slow := []grpc.DialOption{grpc.WithContextDialer(b.dial), withSlowFastStreams(nil, &sent)}
+			slow := []grpc.DialOption{grpc.WithContextDialer(b.dial), grpc.WithChainStreamInterceptor(openSlowStream)}
 			c, start := b.open(Config{Endpoints: oneGateway, Logger: log, DialOptions: slow}), time.Now()
 			var calls sync.WaitGroup
-			for i := range 40 {
+			for i := range 100 {
 				calls.Go(func() {
 					if _, err := c.Lock(ctx, fmt.Sprint(i), WithTier(tier)); err != nil {
 						t.Error(err)
