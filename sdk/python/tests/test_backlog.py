@@ -58,6 +58,14 @@ def test_driver_writes_and_reads_before_the_backlog_ends(w):
     assert any(w.engine.scheduler.ready)
 
 
+def test_backlog_delays_the_event_loop_by_ten_milliseconds_at_a_time(w):
+    start_acquires(w, 10_000)
+    connections = mock.Mock()
+    with mock.patch.object(_clock, "now", lambda: connections.flush.call_count / 1000):
+        _network.run_slice(w.engine.scheduler, connections, mock.Mock())
+    assert connections.flush.call_count == 10
+
+
 def test_queued_calls_take_no_steps(w):
     w.window = 4
     w.lock("a")
@@ -151,7 +159,7 @@ LIMITED_CALLS = {
 
 @pytest.mark.parametrize("call", LIMITED_CALLS)
 def test_limit_passes_while_a_batch_is_starting(call):
-    """The limit passes at once, so the call must end after a few iterations of the loop, each of which starts 512."""
+    """The limit passes at once, so the call must end after a few iterations of the loop, each of which starts 128."""
     batch_size, timeout = 10_000, 0.001
 
     async def main():

@@ -21,7 +21,7 @@ from ._errors import InvalidError
 from ._options import Config, Endpoint
 
 # The loop runs all ready tasks before it reads the response to a renewal, so further operations wait for their turn.
-_STARTS_PER_ITERATION = 512
+_STARTS_PER_ITERATION = 128
 
 
 def _advance(generator: AsyncGenerator[None]) -> None:

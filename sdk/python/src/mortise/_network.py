@@ -18,7 +18,7 @@ from ._options import Config, Endpoint
 
 logger = logging.getLogger("mortise")
 
-_SLICE = 0.05
+_SLICE = 0.01  # the result of an asyncio call reaches its task only after several slices
 _STEPS_PER_WRITE = 128
 
 
