@@ -60,8 +60,11 @@ var postgresTimeouts = [...]string{
 
 func (postgresSession) limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error {
 	ms := max(d.Milliseconds(), 1) // 0 would disable the timeout
-	_, err := tx.ExecContext(ctx, "SELECT set_config(name, LEAST(NULLIF(setting::bigint, 0), $1)::text, true) "+
-		"FROM pg_settings WHERE name IN ("+postgresTimeouts[group]+")", ms)
+	columns := "set_config(name, LEAST(NULLIF(setting::bigint, 0), $1)::text, true)"
+	if group == statementTimeouts {
+		columns += ", " + setPostgresMarker // saves a round trip
+	}
+	_, err := tx.ExecContext(ctx, "SELECT "+columns+" FROM pg_settings WHERE name IN ("+postgresTimeouts[group]+")", ms)
 	return err
 }
 

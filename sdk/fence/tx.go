@@ -57,12 +57,14 @@ type marker struct {
 	name    string
 }
 
+// setPostgresMarker sets the marker "fenced". postgresSession.limit adds it to its own statement.
+const setPostgresMarker = "set_config('mortise.fenced', 'set', true)"
+
 func (m marker) set(ctx context.Context) error {
-	statement := "SAVEPOINT mortise_" + m.name
 	if m.dialect == Postgres {
-		statement = "SELECT set_config('mortise." + m.name + "', 'set', true)"
+		return nil // see setPostgresMarker
 	}
-	_, err := m.tx.ExecContext(ctx, statement)
+	_, err := m.tx.ExecContext(ctx, "SAVEPOINT mortise_"+m.name)
 	return err
 }
 

@@ -204,13 +204,14 @@ class Fence {
     return new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
   }
 
-  /** Lowers a group of timeouts to the remaining lease. */
-  private async limit(settings: string): Promise<void> {
+  /** Lowers a group of timeouts to the remaining lease, and sets a marker if one is named. */
+  private async limit(settings: string, marker?: string): Promise<void> {
     const ms = Math.max(Math.floor(this.held.remainingMs), 1); // 0 would disable a timeout
     this.held.check(); // and 1 ms would end the connection
     if (this.dialect === "postgres") {
       const value = `LEAST(NULLIF(setting::bigint, 0), ${ms})::text`;
-      await this.rows(`SELECT set_config(name, ${value}, true) FROM pg_settings WHERE name IN (${settings})`);
+      const mark = marker ? `, set_config('mortise.${marker}', 'set', true) AS marker` : ""; // saves a round trip
+      await this.rows(`SELECT set_config(name, ${value}, true)${mark} FROM pg_settings WHERE name IN (${settings})`);
       return;
     }
     for (const [setting, current] of await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`)) {
@@ -221,6 +222,7 @@ class Fence {
       this.undo.push(`SET SESSION ${setting} = ${current}`);
       await this.connection.query(`SET SESSION ${setting} = ${value}`);
     }
+    if (marker) await this.setMarker(marker);
   }
 
   /** Runs `write` in a new transaction. */
@@ -230,8 +232,7 @@ class Fence {
     try {
       await this.limit(dialects[this.dialect].clientTimeouts);
       await this.check();
-      await this.limit(dialects[this.dialect].statementTimeouts);
-      await this.setMarker("fenced");
+      await this.limit(dialects[this.dialect].statementTimeouts, "fenced");
       const result = await write();
       this.held.check();
       if (!(await this.hasMarker("fenced"))) {

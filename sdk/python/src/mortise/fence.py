@@ -245,10 +245,15 @@ class _Check:
         self._grant.check()  # the wait for a row may have outlasted the grant
 
     def steps_with_timeouts(self, dialect: str) -> _Steps:
-        """The caller must end the transaction and then run restore, or the timeouts would apply to other work."""
+        """Also set the marker _FENCED.
+
+        The caller must end the transaction and then run restore, or the timeouts would apply to other work.
+        """
         yield from self._limit(dialect, 0)
         yield from self.steps(dialect)
         yield from self._limit(dialect, 1)
+        if dialect != "postgres":
+            yield f"SAVEPOINT mortise_{_FENCED}"
 
     def joined_steps(self, dialect: str) -> _Steps:
         if dialect == "sqlite" or (dialect == "mysql" and not (yield _advisory_locks.HAS_IDLE_TIMEOUT)):
@@ -316,7 +321,8 @@ class _Check:
         if dialect == "postgres":
             value = f"CAST(LEAST(NULLIF(CAST(setting AS bigint), 0), {max(int(remaining * 1000), 1)}) AS text)"
             names = _TIMEOUTS["postgres"][group]
-            yield f"SELECT set_config(name, {value}, true) FROM pg_settings WHERE name IN ({names})"
+            marker = f", ({_SET_MARKER.format(_FENCED)}) AS marker" if group else ""  # saves a round trip
+            yield f"SELECT set_config(name, {value}, true){marker} FROM pg_settings WHERE name IN ({names})"
         elif dialect == "mysql":
             rows = yield f"SHOW SESSION VARIABLES WHERE Variable_name IN ({_TIMEOUTS['mysql'][group]})"
             for name, current in map(_values, rows):
@@ -404,7 +410,6 @@ def transaction(
     try:
         db.execute("BEGIN IMMEDIATE" if db.dialect == "sqlite" else "BEGIN")
         db.run(fence.steps_with_timeouts(db.dialect))
-        db.set_marker(_FENCED)
         yield
         grant.check()
         if not db.has_marker(_FENCED):
@@ -427,7 +432,6 @@ async def async_transaction(connection: Any, grant: _Fenced, *, table: str = "mo
         raise InvalidError(_OUTER_TRANSACTION)
     async with _driver_transaction(connection):
         await db.run(fence.steps_with_timeouts("postgres"))
-        await db.set_marker(_FENCED)
         yield
         grant.check()
         if not await db.has_marker(_FENCED):
