@@ -40,6 +40,9 @@ func (s *Session) acquireFast(ctx context.Context, name string, wait bool, set *
 	g.fast.ttl = cmp.Or(set.lockTTL, DefaultLockTTL)
 	req := core.FastRequest{Owner: g, Name: name, Token: fast.NewToken(freshRandom()), TTL: g.fast.ttl, Wait: wait,
 		Warn: set.onSuspect != nil, MaxHold: set.maxHold}
+	if limit, ok := ctx.Deadline(); ok && wait {
+		req.Urgent = time.Until(limit) < core.MinFastPatience
+	}
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { g.fast.lock = c.AcquireFast(now, req, out) })
 	if wait {
 		defer s.c.waits.monitor(func() error { return s.outageCause(g, call) }).stop()

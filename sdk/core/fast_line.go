@@ -7,8 +7,12 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 )
 
-// maxHandoverTime is how long a fast lock passes from one waiter of the session to the next without a pause.
-const maxHandoverTime = time.Second
+const (
+	// maxHandoverTime is how long a fast lock passes from one waiter of the session to the next without a pause.
+	maxHandoverTime = time.Second
+	// MinFastPatience is the shortest time limit with which a new acquire waits for the end of such a pause.
+	MinFastPatience = time.Second
+)
 
 // A fastLine has the session's acquires of one fast lock, so that only one acquire polls.
 type fastLine struct {
@@ -16,7 +20,17 @@ type fastLine struct {
 	front   *FastLock
 	waiters *list.List // oldest first; nil until there is a waiter
 	// since is the time of the first handover after the latest pause or poll, or 0.
-	since Time
+	since    Time
+	pauseEnd Time
+}
+
+// firstDelay returns the delay of a new acquire. A caller that repeats its acquire after each release would otherwise
+// take the lock at the start of every pause.
+func (l *FastLock) firstDelay() time.Duration {
+	if !l.req.Wait || l.req.Urgent {
+		return 0
+	}
+	return max(l.s.fast.lines[l.req.Name].pauseEnd-l.s.now, 0)
 }
 
 // takeFront records a grant. An acquire that loses the front joins the waiters when it next finds the lock busy.
@@ -61,11 +75,10 @@ func (l *FastLock) leaveFront() {
 	}
 	next := line.waiters.Front().Value.(*FastLock)
 	next.leaveWaiters()
-	var pause time.Duration
 	line.front, line.since, next.polls = next, earlier(line.since, s.now), 0
 	if s.now-line.since >= maxHandoverTime { // the polls of other clients would otherwise never find the lock free
-		line.since, pause = 0, maxFastPoll
+		line.since, line.pauseEnd = 0, s.now+maxFastPoll
 	}
 	s.fast.lines[l.req.Name] = line
-	next.newCall(fast.Acquire).startAfter(pause)
+	next.newCall(fast.Acquire).startAfter(max(line.pauseEnd-s.now, 0))
 }

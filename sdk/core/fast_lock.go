@@ -45,7 +45,9 @@ type FastRequest struct {
 	Token      uint64
 	TTL        time.Duration
 	Wait, Warn bool
-	MaxHold    time.Duration
+	// Urgent means that the caller's time limit is less than MinFastPatience.
+	Urgent  bool
+	MaxHold time.Duration
 }
 
 // fastTable has the session's fast locks.
@@ -88,9 +90,12 @@ func (s *Session) AcquireFast(now Time, req FastRequest, out *Output) *FastLock 
 	l.timer.owner = l
 	s.fast.locks = append(s.fast.locks, l)
 	c := l.newCall(fast.Acquire)
-	if s.fast.closed {
+	switch delay := l.firstDelay(); {
+	case s.fast.closed:
 		l.fail(s.failure)
-	} else {
+	case delay > 0:
+		c.startAfter(delay)
+	default:
 		c.start()
 	}
 	if c.state == callQueued {

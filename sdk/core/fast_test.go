@@ -114,6 +114,29 @@ func TestHandoversPauseForOtherClients(t *testing.T) {
 	}
 }
 
+// A worker that repeats its acquire after each release would otherwise take the lock at the start of every pause.
+func TestNewWaiterKeepsThePause(t *testing.T) {
+	for _, wait := range []bool{true, false} {
+		w := openWorld(t, 3)
+		_, holder := w.holdFast()
+		_, handles := w.lineUp(2)
+		w.releaseFast(holder)
+		w.run(maxHandoverTime + maxFastPoll)
+		w.releaseFast(handles[0])
+		w.run(maxFastPoll / 2)
+		before := len(w.sent(isFast))
+		w.acquireFast(wait)
+		w.run(maxFastPoll / 4)
+		if sent := len(w.sent(isFast)) > before; sent == wait {
+			t.Errorf("wait %v: sent in the pause: %v", wait, sent)
+		}
+		w.run(maxFastPoll)
+		if acquires := len(w.sent(isFast)) - before; acquires < 2 {
+			t.Errorf("wait %v: sent %d acquires", wait, acquires)
+		}
+	}
+}
+
 func TestOneWaiterPollsTheLockOfAnotherClient(t *testing.T) {
 	w := openWorld(t, 3)
 	other, _ := w.fast(fast.Acquire)

@@ -49,6 +49,19 @@ def test_handovers_pause_for_other_clients(w: OneLock) -> None:
     assert gaps == [0, 0.25, 0, 0.25]
 
 
+@pytest.mark.parametrize(("timeout", "sent"), [(None, 1.25), (0.2, 1), (0, 1)])
+def test_new_waiter_keeps_the_pause_unless_its_limit_is_short(w: OneLock, timeout: float | None, sent: float) -> None:
+    hold = w.lock("f", **FAST)
+    first, _ = (w.acquire("f", **FAST) for _ in range(2))
+    w.release(hold)
+    w.run_until(1)
+    w.release(first.result().hold)
+    before = len(w.sent("Acquire"))
+    w.acquire("f", timeout=timeout, **FAST)
+    w.run_until(1.5)
+    assert [a.sent for a in w.sent("Acquire")[before:][:2]] == [sent, 1.25]
+
+
 def test_one_waiter_polls_the_lock_of_another_client(w: OneLock) -> None:
     w.token = 1
     first, second, third = (w.acquire("f", timeout=timeout, **FAST) for timeout in (2, 1, None))

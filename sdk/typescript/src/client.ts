@@ -411,6 +411,8 @@ export class Client implements AsyncDisposable {
     let pending = true; // the service may have a hold or wait that no Grant represents
     let staleUntil = Infinity;
     try {
+      const delay = bounds.waits && lease instanceof FastLease ? lease.place.firstDelay(bounds.until) : 0;
+      if (delay > 0) await sleep(delay, ...bounds.signals);
       for (;;) {
         const [response, sent] = await this.#context.transport.call("Acquire", body, callOptions);
         for (const signal of bounds.signals) signal?.throwIfAborted();

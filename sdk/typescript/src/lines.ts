@@ -8,6 +8,8 @@ import { type Signals, sleep } from "./waiting.js";
 const maxHandoverMs = 1000;
 /** The longest time between the polls of another client. */
 const pauseMs = 250;
+/** The shortest time limit with which a new acquire waits for the end of a pause. */
+const minPatienceMs = 1000;
 
 export interface Line {
   /** Holds the lock, or else polls it. */
@@ -15,12 +17,12 @@ export interface Line {
   waiters: List<Place>;
   /** The time of the first handover after the latest pause or poll. */
   since: number;
+  pauseEnd: number;
 }
 
 /** The place of one acquire in the line of its lock. */
 export class Place {
   private atFront?: AbortController;
-  private pauseEnd = -Infinity;
 
   constructor(
     private readonly lines: Map<string, Line>,
@@ -28,9 +30,19 @@ export class Place {
   ) {}
 
   private line(): Line {
-    const line = this.lines.get(this.name) ?? { front: this, waiters: new List(), since: Infinity };
+    let line = this.lines.get(this.name);
+    line ??= { front: this, waiters: new List(), since: Infinity, pauseEnd: -Infinity };
     this.lines.set(this.name, line);
     return line;
+  }
+
+  private get pauseEnd(): number {
+    return this.lines.get(this.name)?.pauseEnd ?? -Infinity;
+  }
+
+  /** Returns the delay of a new wait. A caller that repeats its acquire would otherwise cut every pause short. */
+  firstDelay(until: number): number {
+    return until - now() < minPatienceMs ? 0 : Math.max(this.pauseEnd - now(), 0);
   }
 
   /** Records a grant. An acquire that loses the front joins the waiters when it next finds the lock busy. */
@@ -71,7 +83,7 @@ export class Place {
     line.since = Math.min(line.since, time);
     if (time - line.since >= maxHandoverMs) {
       line.since = Infinity;
-      next.pauseEnd = time + pauseMs; // other clients would otherwise never find the lock free
+      line.pauseEnd = time + pauseMs; // other clients would otherwise never find the lock free
     }
     next.atFront!.abort();
   }

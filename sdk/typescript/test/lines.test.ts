@@ -47,6 +47,21 @@ simulatedTest("handovers pause for other clients", async (s) => {
   assert.deepEqual(times, [5, 1260, 2265, 3520]);
 });
 
+simulatedTest("workers that repeat their acquires leave the lock free in a pause", async (s) => {
+  serveOneLock(s);
+  const times: number[] = [];
+  const work = () => {
+    times.push(s.time);
+    return new Promise((resolve) => setTimeout(resolve, 20));
+  };
+  const repeat = async () => {
+    while (s.time < 2000) await s.client.withLock("f", work, fast);
+  };
+  await Promise.all([repeat(), repeat(), repeat(), repeat(), s.runUntil(3000)]);
+  const pauses = times.filter((time, i) => time < 2000 && time - times[i - 1] >= 250);
+  assert.equal(pauses.length, 1);
+});
+
 simulatedTest("one waiter polls the lock of another client", async (s) => {
   const lock = serveOneLock(s);
   lock.token = 1;

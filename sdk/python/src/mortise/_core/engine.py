@@ -311,6 +311,8 @@ class Engine:
 
         call = None
         try:
+            if wait.queues and isinstance(lease, FastLease):
+                await lease.place.keep_pause(wait.until)
             while True:
                 call = AcquireCall(acquire, on_queued)
                 response, sent = await call.run(wait.until)

@@ -59,10 +59,11 @@ final class Acquire implements Core.Operation, Call.Source {
         token = 0;
         staleUntil = Core.FOREVER;
         lease = fast() ? new FastLease(core, request.fastTtl(), request.name()) : core.usableSession();
-        if (lease != null) {
-            send();
-        } else {
+        Line line = fast() ? core.lines.get(request.name()) : null;
+        if (lease == null) {
             core.awaitSession(this);
+        } else if (line == null || !line.delays(loop.now, waitUntil, nextTry)) {
+            send();
         }
     }
 

@@ -14,11 +14,15 @@ import org.junit.jupiter.api.Test;
 class LineTest extends CoreHarness {
     private static final String BUSY = "{'granted':false,'holder':'holder'}";
 
-    /** Starts an acquire, responds to its first attempt, and returns its token. */
-    private Object acquire(long timeout, String response) {
+    private void start(long timeout) {
         Request request = new Request("f", Map.of("name", "f"), 10 * SECOND, timeout, 0, Core.FOREVER, 0, false);
         core.acquire(request, granted -> hold = granted, error -> failure = error);
         step();
+    }
+
+    /** Starts an acquire, responds to its first attempt, and returns its token. */
+    private Object acquire(long timeout, String response) {
+        start(timeout);
         Send attempt = sent.removeLast();
         respond(attempt, 200, response);
         return attempt.body().get("token");
@@ -54,6 +58,22 @@ class LineTest extends CoreHarness {
             assertEquals(i * SECOND + i % 2 * SECOND / 4, sentAt.get(attempt.id()));
             respond(attempt, 200, GRANT);
         }
+    }
+
+    @Test
+    void newWaiterKeepsThePauseUnlessItsLimitIsShort() {
+        acquire(0, GRANT);
+        acquire(Core.FOREVER, BUSY);
+        acquire(Core.FOREVER, BUSY);
+        release(hold);
+        runUntil(1000);
+        respond(take("Acquire"), 200, GRANT);
+        release(hold);
+        start(Core.FOREVER);
+        assertEquals(0, count("Acquire"));
+        acquire(SECOND / 5, BUSY);
+        runUntil(1300);
+        assertEquals(2, count("Acquire"));
     }
 
     @Test
