@@ -157,8 +157,10 @@ func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
 			break
 		}
 		sample = nil
-		for _, i := range rand.Perm(len(unlisted))[:min(len(unlisted), sampleSize)] {
-			sample = append(sample, unlisted[i])
+		if states[1].Name != "" { // otherwise the reads of a sample would probably fail too
+			for _, i := range rand.Perm(len(unlisted))[:min(len(unlisted), sampleSize)] {
+				sample = append(sample, unlisted[i])
+			}
 		}
 		if len(free) == 0 {
 			free = slices.DeleteFunc(unlisted, func(name string) bool { return busy[name] })

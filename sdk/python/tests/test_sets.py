@@ -79,6 +79,22 @@ def test_full_quota_of_holds_fails_lock_any():
     assert [a.fields["name"] for a in w.sent("Release")] == [_lock_any.pool_name(["a", "b"])]
 
 
+def test_lock_any_takes_no_sample_if_it_cannot_read():
+    w, names = World(), [f"{i:02}" for i in range(32)]
+    respond = w.respond
+
+    def deny_reads(attempt):
+        if attempt.method == "Describe":
+            raise Rejection(403, "ACCESS_DENIED")
+        is_try = attempt.fields.get("name") in names and not attempt.fields.get("poll")
+        return {"granted": False, "holder": "other"} if is_try else respond(attempt)
+
+    w.respond = deny_reads
+    w.start(lambda engine: _lock_any.Pool(engine, names, {}, Grant, float("inf"), None).acquire(None))
+    before_turn = itertools.takewhile(lambda a: a.method != "Acquire" or "-turn" not in a.fields["name"], w.attempts)
+    assert [a.method for a in before_turn].count("Describe") == 2 * 16
+
+
 def test_full_quota_of_holds_fails_lock_all_at_its_last_name():
     w = World()
     reject_at_quota(w, lambda name: name == "b")

@@ -117,7 +117,8 @@ export class Pool {
       // A guess must not pass the earlier callers that have found no name.
       if (turn?.holders.length || (foreign.size > 0 && unlisted.length + free.length === 0)) break;
       const order = shuffled(unlisted.length, () => true);
-      sample = order.slice(0, sampleSize).map((i) => unlisted[i]);
+      // If the turn is unknown, the reads of a sample would probably fail too.
+      sample = turn ? order.slice(0, sampleSize).map((i) => unlisted[i]) : [];
       if (free.length === 0) free = unlisted.filter((name) => !known.includes(name));
       // Callers that arrive together have consecutive tokens, and so choose different names.
       const choice = free[(token + attempt) % free.length];

@@ -125,7 +125,8 @@ class Pool:
             # A guess must not pass the earlier callers that have found no name.
             if (turn and turn.holders) or (foreign and not unlisted and not free):
                 break
-            sample = self._engine.rng.sample(unlisted, min(len(unlisted), _SAMPLE_SIZE))
+            # If the turn is unknown, the reads of a sample would probably fail too.
+            sample = self._engine.rng.sample(unlisted, min(len(unlisted), _SAMPLE_SIZE)) if turn else []
             try:
                 if free := free or [name for name in unlisted if name not in known]:
                     # Callers that arrive together have consecutive tokens, and so choose different names.

@@ -109,7 +109,8 @@ final class LockAny {
             if (free.isEmpty()) {
                 free = without(unlisted, select(sample, states, LockAny::inUse));
             }
-            sample = sampleOf(unlisted);
+            // If the turn is unknown, the reads of a sample would probably fail too.
+            sample = states.get(sample.size()).isPresent() ? sampleOf(unlisted) : List.of();
             try {
                 if (!free.isEmpty()) {
                     // Callers that arrive together have consecutive tokens, and so choose different names.
