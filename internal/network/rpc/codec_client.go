@@ -47,15 +47,15 @@ func (boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		}
 	}
 	switch m.(type) {
-	case *lockv1.StreamRequest, *lockv1.AcquireRequest:
-		return decodeAcquires(buf.ReadOnlyData(), m)
+	case *lockv1.StreamRequest, *lockv1.AcquireRequest, *lockv1.ReleaseRequest:
+		return decodeKnown(buf.ReadOnlyData(), m)
 	}
 	return proto.Unmarshal(buf.ReadOnlyData(), m)
 }
 
-// decodeAcquires discards unknown fields, for which the inbox does not charge. It keeps those among the options of an
+// decodeKnown discards unknown fields, for which the inbox does not charge. It keeps those among the options of an
 // acquire, because the gateway must reject an option that it cannot honour.
-func decodeAcquires(b []byte, m proto.Message) error {
+func decodeKnown(b []byte, m proto.Message) error {
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(b, m); err != nil || proto.Size(m) == len(b) {
 		return err
 	}
