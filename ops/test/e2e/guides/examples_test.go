@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -195,7 +194,7 @@ func TestOtelExample(t *testing.T) {
 		}
 	}
 	for reason, want := range map[string]string{"max_hold": "1", "deadline": "0"} {
-		if !regexp.MustCompile(`"` + reason + `"[^\]]*"strict"[^\]]*\][^{}]*"Value":` + want).MatchString(metrics) {
+		if !strings.Contains(metrics, `"mortise.reason":"`+reason+`","mortise.tier":"strict"},"Value":`+want) {
 			t.Errorf("the count of losses for the reason %s is not %s", reason, want)
 		}
 	}
