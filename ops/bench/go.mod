@@ -38,6 +38,7 @@ require (
 	github.com/jackc/puddle/v2 v2.2.4 // indirect
 	github.com/mortise-lock/mortise/proto v0.2.0 // indirect
 	github.com/mortise-lock/mortise/sdk/redislock v0.2.0 // indirect
+	github.com/planetscale/vtprotobuf v0.6.1 // indirect
 	go.etcd.io/etcd/api/v3 v3.7.5 // indirect
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5 // indirect
 	go.uber.org/atomic v1.12.0 // indirect

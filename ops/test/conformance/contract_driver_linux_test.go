@@ -330,7 +330,8 @@ func (c *goCall) lockAny(ctx context.Context) error {
 
 func (c *goCall) fence(ctx context.Context, url string) (err error) {
 	if c.db == nil {
-		if c.db, err = sql.Open("pgx", url); err != nil {
+		c.db, err = sql.Open("pgx", url)
+		if err != nil {
 			return err
 		}
 	}
