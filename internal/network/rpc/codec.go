@@ -49,8 +49,12 @@ const maxPooledBytes = 32 << 10
 // newBuffer returns a buffer for an encoding, and the buffer's bytes.
 func newBuffer(size int) (mem.BufferSlice, []byte) {
 	if mem.IsBelowBufferPoolingThreshold(size) || size > maxPooledBytes {
-		b := make([]byte, size)
-		return mem.BufferSlice{mem.SliceBuffer(b)}, b
+		x := new(struct { // saves an allocation (TestClientCost)
+			list  [1]mem.Buffer
+			bytes mem.SliceBuffer
+		})
+		x.list[0], x.bytes = &x.bytes, make([]byte, size)
+		return x.list[:], x.bytes
 	}
 	b := mem.DefaultBufferPool().Get(size)
 	return mem.BufferSlice{mem.NewBuffer(b, mem.DefaultBufferPool())}, *b

@@ -94,9 +94,13 @@ func NewReply(result proto.Message) *Reply {
 	case *KeepAliveResponse:
 		return &Reply{Result: &Reply_KeepAlive{m}}
 	case *AcquireResponse:
-		return &Reply{Result: &Reply_Acquire{m}}
+		r, kind := newReplyOf[Reply_Acquire]()
+		r.Result, kind.Acquire = kind, m
+		return r
 	case *ReleaseResponse:
-		return &Reply{Result: &Reply_Release{m}}
+		r, kind := newReplyOf[Reply_Release]()
+		r.Result, kind.Release = kind, m
+		return r
 	case *CancelResponse:
 		return &Reply{Result: &Reply_Cancel{m}}
 	case *CloseSessionResponse:
@@ -166,4 +170,13 @@ func (r *Reply) Message() proto.Message {
 		return r.RevokeSession
 	}
 	return nil
+}
+
+// newReplyOf allocates a Reply together with its oneof case.
+func newReplyOf[Kind any]() (*Reply, *Kind) {
+	x := new(struct {
+		reply Reply
+		kind  Kind
+	})
+	return &x.reply, &x.kind
 }
