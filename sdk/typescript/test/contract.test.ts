@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import dns from "node:dns/promises";
 import { once } from "node:events";
-import { setImmediate } from "node:timers/promises";
 import { type ClientOptions, type Grant, type LockOptions, LostError } from "mortise-lock";
 import { type Request, simulatedTest, type Simulation } from "./simulation.js";
 
@@ -276,7 +275,7 @@ simulatedTest("close withdraws the wait for a fast lock", async (s) => {
   const { serve } = start(s);
   s.serve = silence;
   const wait = assert.rejects(s.client.lock("a", { tier: "fast" }), /closed/);
-  await setImmediate();
+  await s.runUntil(s.time, () => sent(s, "Acquire").length > 0); // any call can be deferred by one turn
   s.serve = serve;
   await settle(s, Promise.all([wait, s.client.close()]));
   // The first release may have overtaken the attempt in flight, so another follows the end of that attempt.
