@@ -249,7 +249,7 @@ func (k *keepAlive) stragglerWait(leader *route.Node) Time {
 	if len(k.named) > 0 {
 		return stragglerTimeout(k.session.TTL) + leader.RTT()
 	}
-	return leader.Timeout(stragglerTimeout(k.session.TTL))
+	return leader.Timeout(slowStragglerTimeout(k.session.TTL, leader.RenewalDelay()))
 }
 
 // awaited returns the shards whose results are missing, in any order and possibly repeated.

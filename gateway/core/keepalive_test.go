@@ -179,6 +179,40 @@ func TestKeepAliveStopsWaitingForStraggler(t *testing.T) {
 	}
 }
 
+// A leader that is slow at every renewal is waited for, because a client would send it an omitted tag again.
+func TestKeepAliveWaitsForSlowLeader(t *testing.T) {
+	const ttl, delay = lockv1.DefaultTTL, 1500 * time.Millisecond
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1, 2)
+	renewAfter := func(d Time, nodes ...*modelNode) *lockv1.KeepAliveResponse {
+		w.run(forwardInterval)
+		call := w.start(c.byTag())
+		var delayed [][]*nodev1.Renew
+		for _, n := range nodes {
+			delayed = append(delayed, n.intercept())
+		}
+		w.run(d)
+		for i, n := range nodes {
+			n.renew = delayed[i]
+		}
+		return success[lockv1.KeepAliveResponse](t, w.await(t, call))
+	}
+	checkRenewed(t, renewAfter(delay, w.nodes...), holds...)
+	checkRenewed(t, renewAfter(delay, w.nodes[1]), holds...)
+
+	// If that leader falls silent, the other result arrives before the client would hedge.
+	checkRenewed(t, renewAfter(ttl/4+transit, w.nodes[1]), holds[0])
+
+	// Once the leader is fast again, the usual timeout applies.
+	for range 40 {
+		renewAfter(0)
+	}
+	checkRenewed(t, renewAfter(stragglerTimeout(ttl)+transit, w.nodes[1]), holds[0])
+	w.settle()
+	w.checkNoLeaks(t)
+}
+
 // The holds of a changed tag are not renewed yet, so a remote shard must not use up their lease.
 func TestChangedTagDoesNotWaitForRemoteShard(t *testing.T) {
 	w, _ := newCluster(2)

@@ -56,10 +56,33 @@ func TestScaleGoodput(t *testing.T) {
 }
 
 // Clients that wait without a limit for far more than the cluster can serve lose no lock. Their renewals alone need a
-// third of the gateways' CPU.
+// third of the gateways' CPU. A node that leads most shards renews much later than the other nodes do.
 func TestScalePatientClientsKeepTheirLocks(t *testing.T) {
+	for _, c := range []struct {
+		leaders []int // by shard
+		cleanup Time  // for the releases and cancels that remain when the load ends
+	}{
+		{[]int{1, 1, 2, 2, 3, 3}, 3 * defaultTTL},
+		{[]int{1, 1, 1, 1, 2, 3}, 3 * defaultTTL},
+		{[]int{1, 1, 1, 1, 1, 2}, 3 * defaultTTL},
+		// Renewals need over half of the only leading node, which has time for about 130 commands per second.
+		{[]int{1, 1, 1, 1, 1, 1}, 9 * defaultTTL},
+	} {
+		t.Run(fmt.Sprint("leaders ", c.leaders), func(t *testing.T) {
+			w := scaleScenario(t, Config{Shards: len(c.leaders), CPUCost: 1})
+			for i, id := range w.lockShards() {
+				if !w.Transfer(id, c.leaders[i]) {
+					t.Fatalf("node %d does not lead shard %d", c.leaders[i], id)
+				}
+			}
+			overloadWithPatientClients(t, w, c.cleanup)
+		})
+	}
+}
+
+func overloadWithPatientClients(t *testing.T, w *World, cleanup Time) {
+	t.Helper()
 	const clients, pairsEach = 900, 7
-	w := scaleScenario(t, Config{Shards: 6, CPUCost: 1})
 	f := newFleet(t, w, clients, 6)
 	w.cfg.CPUCost = 96
 	w.Run(defaultTTL)
@@ -76,7 +99,7 @@ func TestScalePatientClientsKeepTheirLocks(t *testing.T) {
 			g.Cancel()
 		}
 	}
-	w.Run(3 * defaultTTL)
+	w.Run(cleanup)
 	f.checkKept()
 }
 

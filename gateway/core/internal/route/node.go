@@ -40,6 +40,7 @@ type Node struct {
 	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
 	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
 	usual        usualDelay
+	renewalDelay usualDelay
 
 	queue      *admit.Queue[queuedAttempt]
 	drainTimer timer.Timer

@@ -151,8 +151,13 @@ func (n *Node) onFirstResponse(r *Request, resp *nodev1.Response) {
 
 // ObserveRenewal records the latency of a renewal at the node.
 func (n *Node) ObserveRenewal(latency time.Duration) {
-	n.queue.Limit.ObserveRenewal(latency-n.networkTime(), n.d.timers.Now)
+	delay := latency - n.networkTime()
+	n.renewalDelay.observe(delay)
+	n.queue.Limit.ObserveRenewal(delay, n.d.timers.Now)
 }
+
+// RenewalDelay returns about the longest that the node's latest renewals have taken, beyond network time.
+func (n *Node) RenewalDelay() time.Duration { return time.Duration(n.renewalDelay) }
 
 // networkTime is the part of a response's latency that is not queueing: one round trip to the node, and as much again
 // for the node's round trip to its quorum.
