@@ -233,7 +233,7 @@ func (k *keepAlive) onStragglerTimeout() {
 	}
 	for _, id := range k.awaited() {
 		if sh := k.routes.Shard(id); sh != nil && sh.Leader() != nil {
-			due = max(due, k.lastResult+k.stragglerWait(sh.Leader())+sh.QuorumTime())
+			due = max(due, k.lastResult+k.stragglerWait(sh.Leader())+sh.QuorumTime(), k.slowLeaderDeadline(sh.Leader()))
 		}
 	}
 	if due > k.now() {
@@ -249,7 +249,19 @@ func (k *keepAlive) stragglerWait(leader *route.Node) Time {
 	if len(k.named) > 0 {
 		return stragglerTimeout(k.session.TTL) + leader.RTT()
 	}
-	return leader.Timeout(slowStragglerTimeout(k.session.TTL, leader.RenewalDelay()))
+	return leader.Timeout(stragglerTimeout(k.session.TTL))
+}
+
+// slowLeaderDeadline returns until when the call waits for a leader whose latest renewals were slow. A response without
+// that leader's results would make every client ask again, and so double the leader's load. A silent leader gets no
+// such time, because a hedge has too little of its lease left to wait for a failed node.
+func (k *keepAlive) slowLeaderDeadline(leader *route.Node) Time {
+	if len(k.named) > 0 {
+		return 0
+	}
+	ttl := k.session.TTL
+	return min(k.lastResult+2*leader.RenewalDelay(), leader.LastReceived()+stragglerTimeout(ttl),
+		k.arrived+slowLeaderTimeout(ttl))
 }
 
 // awaited returns the shards whose results are missing, in any order and possibly repeated.

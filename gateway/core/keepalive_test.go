@@ -181,36 +181,49 @@ func TestKeepAliveStopsWaitingForStraggler(t *testing.T) {
 
 // A leader that is slow at every renewal is waited for, because a client would send it an omitted tag again.
 func TestKeepAliveWaitsForSlowLeader(t *testing.T) {
-	const ttl, delay = lockv1.DefaultTTL, 1500 * time.Millisecond
-	w, _ := newCluster(2)
-	c := w.openUnary(t)
-	holds := c.acquireIn(1, 2)
-	renewAfter := func(d Time, nodes ...*modelNode) *lockv1.KeepAliveResponse {
-		w.run(forwardInterval)
-		call := w.start(c.byTag())
-		var delayed [][]*nodev1.Renew
-		for _, n := range nodes {
-			delayed = append(delayed, n.intercept())
-		}
-		w.run(d)
-		for i, n := range nodes {
-			n.renew = delayed[i]
-		}
-		return success[lockv1.KeepAliveResponse](t, w.await(t, call))
+	const ttl, gap = lockv1.DefaultTTL, 100 * time.Millisecond
+	const slow = 15 * gap
+	for name, tc := range map[string]struct {
+		usual, delay Time // of the second leader's earlier results, and of its result in this call
+		silent       bool // it sends no other frames meanwhile
+		renewed      int
+	}{
+		"as slow as usual":   {slow, slow, false, 2},
+		"slower than usual":  {0, stragglerTimeout(ttl) + gap, false, 1},
+		"client would hedge": {slow, slowLeaderTimeout(ttl) + gap, false, 1},
+		"silent":             {slow, stragglerTimeout(ttl) + gap, true, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, _ := newCluster(2)
+			c := w.openUnary(t)
+			holds := c.acquireIn(1, 2)
+			renew := func(delay Time, silent bool, delayed ...*modelNode) *lockv1.KeepAliveResponse {
+				w.run(forwardInterval)
+				call := w.start(c.byTag())
+				var renewals [][]*nodev1.Renew
+				for _, n := range delayed {
+					renewals = append(renewals, n.intercept())
+				}
+				for w.deliverOne() {
+				}
+				for range delay / gap { // run would make every node send pings
+					w.now += gap
+					w.step(Input{Kind: Tick})
+					if !silent {
+						w.step(Input{Kind: NodeFrame, Node: 2, Response: &nodev1.ExchangeResponse{}})
+					}
+				}
+				for i, n := range delayed {
+					n.renew = renewals[i]
+				}
+				return success[lockv1.KeepAliveResponse](t, w.await(t, call))
+			}
+			checkRenewed(t, renew(tc.usual, false, w.nodes...), holds...)
+			checkRenewed(t, renew(tc.delay, tc.silent, w.nodes[1]), holds[:tc.renewed]...)
+			w.settle()
+			w.checkNoLeaks(t)
+		})
 	}
-	checkRenewed(t, renewAfter(delay, w.nodes...), holds...)
-	checkRenewed(t, renewAfter(delay, w.nodes[1]), holds...)
-
-	// If that leader falls silent, the other result arrives before the client would hedge.
-	checkRenewed(t, renewAfter(ttl/4+transit, w.nodes[1]), holds[0])
-
-	// Once the leader is fast again, the usual timeout applies.
-	for range 40 {
-		renewAfter(0)
-	}
-	checkRenewed(t, renewAfter(stragglerTimeout(ttl)+transit, w.nodes[1]), holds[0])
-	w.settle()
-	w.checkNoLeaks(t)
 }
 
 // The holds of a changed tag are not renewed yet, so a remote shard must not use up their lease.

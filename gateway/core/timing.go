@@ -47,12 +47,9 @@ func listenTimeout(ttl time.Duration) time.Duration { return ttl / 2 }
 // the TTL later, which asks again for the missing tags.
 func stragglerTimeout(ttl time.Duration) time.Duration { return max(ttl/20, minStragglerTimeout) }
 
-// slowStragglerTimeout is the stragglerTimeout for a leader whose latest renewals have taken the given time. A response
-// without that leader's results would make every client ask again, and so double the load of a leader that is already
-// slow. The bound lets the response arrive before the client hedges, a third of the TTL after its request.
-func slowStragglerTimeout(ttl, delay time.Duration) time.Duration {
-	return max(stragglerTimeout(ttl), min(2*delay, ttl/4))
-}
+// slowLeaderTimeout is how long after its arrival a KeepAlive may wait for a slow leader. It leaves time for the
+// response to arrive before the client hedges, a third of the TTL after its request.
+func slowLeaderTimeout(ttl time.Duration) time.Duration { return ttl / 4 }
 
 // waitRetryInterval is the time after which a waiting acquire's renewal is tried again. Several tries fit into the rest
 // of the lease. A poll that ends sooner needs none, because its caller repeats it.

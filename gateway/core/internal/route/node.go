@@ -136,6 +136,9 @@ func (n *Node) Frame() *NodeSend {
 // RTT returns the smoothed round-trip time to the node, or 0 if it is unknown.
 func (n *Node) RTT() time.Duration { return n.rtt }
 
+// LastReceived returns the time of the node's latest frame.
+func (n *Node) LastReceived() Time { return n.lastReceived }
+
 // Timeout returns d plus four RTTs to the node, which allows for a retransmission and for head-of-line blocking.
 func (n *Node) Timeout(d time.Duration) time.Duration { return d + 4*n.rtt }
 
