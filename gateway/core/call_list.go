@@ -31,8 +31,8 @@ const (
 type page interface {
 	// needs reports whether the shard may have rows for the page.
 	needs(s *route.Shard) bool
-	// quota returns the number of rows to request from each of the given number of shards.
-	quota(shards int) int
+	// quota returns the number of rows to request from s, which is one of the given number of shards.
+	quota(s *route.Shard, shards int) int
 	request(q *nodev1.Request, quota int)
 	add(from shard.ID, resp *nodev1.Response)
 	// endRound is called when every queried shard has responded. Its argument lists all shards, queried or
@@ -81,8 +81,8 @@ func startListing(cl *call, p page, size int) *lockv1.Failure {
 		return route.NoMap()
 	}
 	l := &listing{env: cl.env, call: cl, page: p, pending: map[*route.Shard]*listingPart{}, inFlight: map[uint64]int{}}
-	shards := len(l.shards())
-	l.rowBudget = min(shards*p.quota(shards), maxRowsInFlight)
+	rows, _ := l.quotas(l.shards())
+	l.rowBudget = min(rows, maxRowsInFlight)
 	var f *lockv1.Failure
 	l.rows, f = cl.pools.listingRows.take(cl.account, l.rowBudget+2*size)
 	if f != nil {
@@ -134,23 +134,31 @@ func (l *listing) shards() []*route.Shard {
 	return l.routes.Shards // the map shows no owner of the prefix, so it is stale; query every shard
 }
 
+// quotas returns the sum and the maximum of the rows that a round requests from the shards.
+func (l *listing) quotas(shards []*route.Shard) (sum, largest int) {
+	for _, s := range shards {
+		quota := l.page.quota(s, len(shards))
+		sum, largest = sum+quota, max(largest, quota)
+	}
+	return sum, largest
+}
+
 // Reroute starts a round with the current map.
 func (l *listing) Reroute() {
 	if l.call.done {
 		return
 	}
 	shards := l.shards()
-	quota := l.page.quota(len(shards))
 	l.maxPerNode = len(shards)
-	if quota*len(shards) > l.rowBudget {
+	if rows, largest := l.quotas(shards); rows > l.rowBudget {
 		// Divide the row budget among the nodes, so that an unresponsive node cannot use all of it.
-		l.maxPerNode = max(l.rowBudget/quota/max(len(l.routes.Nodes), 1), 1)
+		l.maxPerNode = max(l.rowBudget/largest/max(len(l.routes.Nodes), 1), 1)
 	}
 	l.parts = nil
 	for _, s := range shards {
 		p := &listingPart{listing: l, to: s}
 		p.Owner, p.Msg.Account = p, l.call.account
-		l.page.request(&p.Msg, quota)
+		l.page.request(&p.Msg, l.page.quota(s, len(shards)))
 		l.pending[s], l.queued = p, append(l.queued, p)
 		l.parts = append(l.parts, p)
 	}

@@ -110,8 +110,29 @@ func (p *lockPage) needs(s *route.Shard) bool {
 	return s.MigrationSource != nil || slices.ContainsFunc(s.Owns, p.names.Overlaps)
 }
 
-// quota relies on names hashing evenly: twice a shard's share almost always fills the page in one round.
-func (p *lockPage) quota(shards int) int { return min((2*p.size/shards+8)<<(2*p.refills), p.size) }
+// quota relies on names hashing evenly. The rows that a shard is expected to contribute, plus four standard deviations,
+// almost always fill the page in one round. Surplus rows are dropped, and the next page fetches them again.
+func (p *lockPage) quota(s *route.Shard, shards int) int {
+	// The hash ranges of different prefixes overlap, so only this limit keeps the sum of the quotas near two pages.
+	rows := 2*p.size/shards + 8
+	if expected := float64(p.size) * p.hashShare(s); expected > 0 {
+		rows = min(rows, int(expected+4*math.Sqrt(expected))+4)
+	}
+	return min(rows<<(2*p.refills), p.size)
+}
+
+// hashShare returns the largest fraction of the hashes that s owns of any prefix in the listing. It is 0 if the map
+// shows no such names, as for the destination of a migration.
+func (p *lockPage) hashShare(s *route.Shard) (largest float64) {
+	byPrefix := map[string]float64{}
+	for _, names := range s.Owns {
+		if names.Overlaps(p.names) {
+			byPrefix[names.Prefix] += float64(names.HashLast-names.HashFirst) / math.MaxUint64
+			largest = max(largest, byPrefix[names.Prefix])
+		}
+	}
+	return largest
+}
 
 func (p *lockPage) request(q *nodev1.Request, quota int) {
 	q.Op = &nodev1.Request_List{List: &nodev1.List{
@@ -160,7 +181,7 @@ func (p *lockPage) endRound(shards []*route.Shard) roundResult {
 	if len(p.trim()) == p.size || p.end == "" {
 		return pageComplete
 	}
-	p.after, p.short, p.refills = p.end, true, min(p.refills+1, 4) // 8<<8 exceeds MaxPageSize
+	p.after, p.short, p.refills = p.end, true, min(p.refills+1, 4) // 4<<8 exceeds MaxPageSize
 	clear(p.owned)
 	return pageShort
 }
@@ -201,7 +222,7 @@ type sessionPage struct {
 func (p *sessionPage) needs(*route.Shard) bool { return true }
 
 // quota is a whole page, because every shard may have the same sessions.
-func (p *sessionPage) quota(int) int { return p.size }
+func (p *sessionPage) quota(*route.Shard, int) int { return p.size }
 
 func (p *sessionPage) request(q *nodev1.Request, quota int) {
 	list := &nodev1.ListRegistrations{Max: uint32(quota), ClientPrefix: p.prefix, SessionId: p.session}

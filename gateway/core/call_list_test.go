@@ -303,7 +303,7 @@ func TestRankedPageIsBounded(t *testing.T) {
 		p := &rankedPage{lockPage: newLockPage("", "", size), order: order}
 		for i := range shards {
 			n, l := (i*37+50)%shards, new(nodev1.ListResult)
-			for k := range p.quota(shards) {
+			for k := range p.quota(nil, shards) {
 				l.Locks = append(l.Locks, &lockv1.DescribeResponse{
 					Name: fmt.Sprint(n, "/", k), Waiters: uint64(n),
 					Holders: []*lockv1.Holder{{GrantedUnixMs: int64(n)}},
