@@ -184,14 +184,11 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 func (a *App) attempt(
 	ctx context.Context, to target, limit time.Duration, do func(context.Context, *grpc.ClientConn) error,
 ) error {
-	cc, err := a.dial(to)
-	if err != nil {
-		return err
-	}
-	defer cc.Close()
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	return reason.ProxyErrorAsUnavailable(do(ctx, cc))
+	return a.withConnection(ctx, to, func(cc *grpc.ClientConn) error {
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		return reason.ProxyErrorAsUnavailable(do(ctx, cc))
+	})
 }
 
 // Ranks of an endpoint's response, from least to most informative.

@@ -83,13 +83,18 @@ func (a *App) BearerToken() loadgen.BearerToken {
 	}
 }
 
+// receiveWindow lets a large response arrive in one round trip. gRPC's default window starts at 64 KB, which is less
+// than a page of a listing.
+const receiveWindow = 4 << 20
+
 // dial returns a connection to a gateway for short-lived calls.
 func (a *App) dial(to target) (*grpc.ClientConn, error) {
 	config, err := a.tls.load()
 	if err != nil {
 		return nil, err
 	}
-	opts := to.dialOptions()
+	opts := append(to.dialOptions(),
+		grpc.WithInitialWindowSize(receiveWindow), grpc.WithInitialConnWindowSize(receiveWindow))
 	if token := a.BearerToken().Credentials(); token != nil {
 		opts = append(opts, grpc.WithPerRPCCredentials(token))
 	}

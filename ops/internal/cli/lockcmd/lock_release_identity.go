@@ -47,6 +47,8 @@ func (a app) endReservationsOf(ctx context.Context, identity, prefix string) err
 func (a app) listReservationsOf(
 	ctx context.Context, identity, prefix string,
 ) (targets []*lockv1.ForceReleaseRequest, unreachable []uint32, _ error) {
+	ctx, done := cli.ReuseConnection(ctx)
+	defer done()
 	q := &lockv1.ListRequest{Prefix: prefix, ReservedBy: identity, PageSize: new(uint32(maxPage))}
 	for more := true; more; more = q.PageToken != "" {
 		r, err := a.Locks.List(ctx, q)

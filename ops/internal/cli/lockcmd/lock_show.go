@@ -135,6 +135,8 @@ failover, HELD can be less than the age, which is taken from the wall clock.
 		if !ok {
 			return cli.Usagef("mortise lock ls --sort age", "--sort must be name, age or waiters, got %q", *sortBy)
 		}
+		ctx, done := cli.ReuseConnection(ctx)
+		defer done()
 		q := &lockv1.ListRequest{Prefix: strings.Join(args, ""), Order: order}
 		var truncated bool
 		var locks []*lockv1.DescribeResponse
