@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+	"sync"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -96,9 +97,21 @@ func jsonValue(key string, v reflect.Value, m *placementv1.Map) any {
 	return v.Interface()
 }
 
-func jsonObject(v reflect.Value, m *placementv1.Map) map[string]any {
-	object := map[string]any{}
-	for _, f := range reflect.VisibleFields(v.Type()) {
+// A jsonField is a field of a struct, with its key.
+type jsonField struct {
+	reflect.StructField
+	key string
+}
+
+// fieldsByType caches the results of jsonFields, which take longer than the encoding of a value.
+var fieldsByType sync.Map
+
+// jsonFields returns the fields of a struct that have a key.
+func jsonFields(t reflect.Type) (fields []jsonField) {
+	if cached, ok := fieldsByType.Load(t); ok {
+		return cached.([]jsonField)
+	}
+	for _, f := range reflect.VisibleFields(t) {
 		if f.Anonymous || !f.IsExported() || f.Type == reflect.TypeFor[Omit]() {
 			continue
 		}
@@ -106,6 +119,16 @@ func jsonObject(v reflect.Value, m *placementv1.Map) map[string]any {
 		if key == "" {
 			key = strings.ToLower(wordStart.ReplaceAllString(f.Name, "${1}${3}_${2}${4}"))
 		}
+		fields = append(fields, jsonField{f, key})
+	}
+	fieldsByType.Store(t, fields)
+	return fields
+}
+
+func jsonObject(v reflect.Value, m *placementv1.Map) map[string]any {
+	object := map[string]any{}
+	for _, f := range jsonFields(v.Type()) {
+		key := f.key
 		field, _ := v.FieldByIndexErr(f.Index) // the fields of a nil embedded message are null
 		if f.Type == reflect.TypeFor[*lockv1.HoldOptions]() && field.IsValid() {
 			object["value"] = field.Interface().(*lockv1.HoldOptions).GetValue()
