@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -33,6 +34,9 @@ type clientState struct {
 	log   *slog.Logger
 	waits waitLog
 	pool  *pool
+	// guesses and latestPool are shared by the callers of LockAny.
+	guesses    guessState
+	latestPool atomic.Pointer[knownPool]
 	// renewPhase makes all sessions renew together; see core.Config.
 	renewPhase uint64
 	// strictOnly is nil unless Config.FastBackend is set.

@@ -54,13 +54,13 @@ const (
 )
 
 func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []AcquireOption) (g *Grant, err error) {
-	names, err = nameSet(c.ns, names, MaxLockAnyNames)
+	names, name, err := c.poolOf(names)
 	opts = append(slices.Clip(opts), requireStrict("LockAny"))
 	set, badOption := settingsOf(opts)
 	if err := cmp.Or(err, badOption, errors.Join(set.errs...)); err != nil {
 		return nil, err
 	}
-	p := &namePool{c, names, poolName(namespacePrefix(c.ns), names), withLaterUse(opts), set.onQueued}
+	p := &namePool{c, names, name, withLaterUse(opts), set.onQueued}
 	// A name that an enclosing Do holds is only busy, because another name can become free.
 	inner := context.WithValue(ctx, scopeKey{}, nil)
 	kind := acquireKind{mode: Counted, wait: wait, permits: Permits{Take: 1, Of: len(names)}}
@@ -88,6 +88,27 @@ func (c *Client) lockAny(ctx context.Context, names []string, wait bool, opts []
 	won.inScope.Store(scopeOf(ctx) != nil)
 	p.occupy(won, permit)
 	return won, nil
+}
+
+// knownPool is a result of poolOf, with the arguments that determine it. It is immutable.
+type knownPool struct {
+	ns, name      string
+	given, sorted []string
+}
+
+// poolOf returns the sorted names and the name of their semaphore. The client remembers the latest result, because all
+// callers of a pool pass the same names.
+func (c *Client) poolOf(names []string) (sorted []string, name string, err error) {
+	if p := c.latestPool.Load(); p != nil && p.ns == c.ns && slices.Equal(p.given, names) {
+		return p.sorted, p.name, nil
+	}
+	sorted, err = nameSet(c.ns, names, MaxLockAnyNames)
+	if err != nil {
+		return nil, "", err
+	}
+	name = poolName(namespacePrefix(c.ns), sorted)
+	c.latestPool.Store(&knownPool{c.ns, name, slices.Clone(names), sorted})
+	return sorted, name, nil
 }
 
 // poolName returns the name of the semaphore for sorted names. It begins with the first name, so that the access rules
@@ -135,48 +156,67 @@ func (p *namePool) await(ctx context.Context, token uint64) (*Grant, error) {
 
 // guess tries unlisted names. It returns neither a grant nor an error if the caller needs the turn.
 func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
-	var sample []string
+	shared, prefix := &p.c.guesses, namespacePrefix(p.c.ns)
+	var candidates []string      // for the sample
 	foreign := map[string]bool{} // the names that other programs hold or reserve
 	for attempt := range uint64(guesses) {
-		states := p.describe(ctx, append([]string{p.name + rosterSuffix, p.name + turnSuffix}, sample...))
-		var free []string
-		busy := map[string]bool{}
+		sample := shared.untaken(prefix, candidates)
+		rand.Shuffle(len(sample), func(i, j int) { sample[i], sample[j] = sample[j], sample[i] })
+		sample = sample[:min(len(sample), sampleSize)]
+		states := shared.describe(ctx, p.c, append([]string{p.name + rosterSuffix, p.name + turnSuffix}, sample...))
+		var free, found []string
+		known := map[string]bool{}
 		for i, state := range states[2:] {
-			if inUse(state) {
-				busy[sample[i]] = true
-			} else if state.Name != "" {
+			known[sample[i]] = state.Name != ""
+			if known[sample[i]] && !inUse(state) {
 				free = append(free, sample[i])
 			}
 			if isForeign(state) {
-				foreign[sample[i]] = true
+				found = append(found, sample[i])
 			}
 		}
-		unlisted := slices.DeleteFunc(p.unlisted(states[0]), func(name string) bool { return foreign[name] })
+		unlisted := p.unlisted(states[0])
+		for _, name := range shared.learnForeign(prefix, found, unlisted) {
+			foreign[name] = true
+		}
+		unlisted = slices.DeleteFunc(unlisted, func(name string) bool { return foreign[name] })
 		// A guess must not pass the earlier callers that have found no name.
 		if len(states[1].Holders) > 0 || len(foreign) > 0 && len(unlisted)+len(free) == 0 {
 			break
 		}
-		sample = nil
+		candidates = nil
 		if states[1].Name != "" { // otherwise the reads of a sample would probably fail too
-			for _, i := range rand.Perm(len(unlisted))[:min(len(unlisted), sampleSize)] {
-				sample = append(sample, unlisted[i])
-			}
-		}
-		if len(free) == 0 {
-			free = slices.DeleteFunc(unlisted, func(name string) bool { return busy[name] })
-		}
-		if len(free) == 0 {
-			continue
+			candidates = slices.Clone(unlisted)
 		}
 		// Callers that arrive together have consecutive tokens, and so choose different names.
-		try, cancel := context.WithTimeout(ctx, probeLimit)
-		g, err := p.c.TryLock(try, free[(token+attempt)%uint64(len(free))], p.opts...)
-		cancel()
-		if g != nil || exceedsHolds(err) || ctx.Err() != nil {
+		name := shared.take(prefix, free, token+attempt)
+		if name == "" {
+			unknown := slices.DeleteFunc(unlisted, func(name string) bool { return known[name] })
+			name = shared.take(prefix, unknown, token+attempt)
+		}
+		if name == "" {
+			continue
+		}
+		if g, err := p.tryTaken(ctx, name); g != nil || exceedsHolds(err) || ctx.Err() != nil {
 			return g, err
 		}
 	}
 	return nil, nil
+}
+
+// tryTaken tries a name that the caller has taken. It gives the name back when the try fails or its grant ends.
+func (p *namePool) tryTaken(ctx context.Context, name string) (g *Grant, err error) {
+	defer func() { // deferred, because a callback may panic
+		giveBack := func() { p.c.guesses.giveBack(namespacePrefix(p.c.ns), name) }
+		if g == nil {
+			giveBack()
+		} else {
+			context.AfterFunc(g.endState().ctx.inner, giveBack)
+		}
+	}()
+	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	defer cancel()
+	return p.c.TryLock(ctx, name, p.opts...)
 }
 
 func inUse(l LockInfo) bool { return len(l.Holders)+l.Waiters > 0 || l.DelayRemaining > 0 }

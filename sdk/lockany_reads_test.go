@@ -30,6 +30,51 @@ func (s failingReads) RecvMsg(m any) error {
 	return err
 }
 
+// countedReads counts the replies to Describe.
+type countedReads failingReads
+
+func (s countedReads) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	for _, r := range m.(*lockv1.StreamResponse).Replies {
+		if r.GetDescribe() != nil {
+			s.reads.Add(1)
+		}
+	}
+	return err
+}
+
+// The callers come one after another, so that they cannot join each other's reads.
+func TestLockAnyRemembersForeignNames(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		const callers = 100
+		var reads atomic.Int32
+		countReads := grpc.WithChainStreamInterceptor(func(
+			ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+			opts ...grpc.CallOption,
+		) (grpc.ClientStream, error) {
+			s, err := open(ctx, desc, cc, method, opts...)
+			return countedReads{s, &reads}, err
+		})
+		options := []grpc.DialOption{grpc.WithContextDialer(b.dial), countReads}
+		c := b.open(Config{Endpoints: oneGateway, DialOptions: options})
+		var names []string
+		for i := range callers {
+			names = append(names, fmt.Sprint(i), fmt.Sprint(i, "-reserved"))
+			if _, err := c.Reserve(t.Context(), names[2*i+1], time.Hour); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range callers {
+			if _, err := c.LockAny(t.Context(), names); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := reads.Load(); got > 10*callers {
+			t.Errorf("%d callers sent %d reads", callers, got)
+		}
+	})
+}
+
 func TestLockAnyTakesNoSampleIfItCannotRead(t *testing.T) {
 	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		var reads atomic.Int32

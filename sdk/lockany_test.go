@@ -122,3 +122,18 @@ func TestReserveAny(t *testing.T) {
 		}
 	})
 }
+
+// The client remembers the names of its latest pool, so it must notice another namespace and a changed slice.
+func TestLockAnyFollowsItsArguments(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, names := mortisetest.NewServer(t).Client("c"), []string{""}
+		for _, full := range []string{"x/a", "y/a", "y/b"} {
+			var ns string
+			ns, names[0], _ = strings.Cut(full, "/")
+			g, err := c.In(ns).TryLockAny(t.Context(), names)
+			if err != nil || !strings.HasSuffix(full, g.Name()) {
+				t.Fatalf("%s: got %v, %v", full, g, err)
+			}
+		}
+	})
+}

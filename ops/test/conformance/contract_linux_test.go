@@ -90,6 +90,7 @@ var contract = []scenario{
 	{"lock-all and lock-any fail at a full quota of holds", strictOnly(setsFailAtQuota)},
 	{"lock-any grants each free name once, and then waits", strictOnly(lockAnyFillsPool)},
 	{"lock-any serves 20 callers in parallel, also beside reserved names", strictOnly(lockAnyRoundTrips)},
+	{"lock-any shares its reads among the callers of a client", strictOnly(lockAnySharesReads)},
 	{"lock-any serves callers in arrival order, together with another language", strictOnly(lockAnyKeepsOrder)},
 	{"lock-any does not pass callers that have found no name", strictOnly(lockAnyYieldsToTurn)},
 	{"lock-any takes a name that a plain lock releases", strictOnly(lockAnyBesidePlainLocks)},

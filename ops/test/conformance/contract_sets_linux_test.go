@@ -147,7 +147,7 @@ func lockAnyFillsPool(t *trial) {
 	t.awaitInUse()
 }
 
-// lockAnyRoundTrips allows one round trip per caller. A caller that takes the turn needs several.
+// lockAnyRoundTrips allows a caller its permit and five guesses. A caller that takes the turn needs more.
 func lockAnyRoundTrips(t *trial) {
 	const callers, roundTrip = 20, 400 * time.Millisecond
 	t.useOwnProcess()
@@ -160,9 +160,36 @@ func lockAnyRoundTrips(t *trial) {
 	c.setLink(condition{delay: roundTrip})
 	jobs := c.startAll(callers, func(int) request { return request{Op: opLockAny, Names: names} })
 	for _, job := range awaitAll(jobs) {
-		t.require(job.took < callers*roundTrip, "took %.1f round trips", job.took.Seconds()/roundTrip.Seconds())
+		t.require(job.took < 12*roundTrip, "took %.1f round trips", job.took.Seconds()/roundTrip.Seconds())
 	}
 	c.setLink(condition{})
+}
+
+// lockAnySharesReads counts reads and acquires. With a read of the roster for each caller, the cost would be quadratic.
+// The link is slow, so that the callers guess at the same time.
+func lockAnySharesReads(t *trial) {
+	const callers, rounds = 100, 2
+	own := cluster.Start(t.test, 1)
+	count := func(method string) int {
+		return total(t.test, own, fmt.Sprintf("mortise_gateway_call_seconds_count{method=%q}", method))
+	}
+	gateway := t.driver.sdk.addresses(own.Servers[0])[0]
+	link := startProxy(t.test, []string{gateway})
+	c, names := t.open(request{Endpoint: t.endpoint(link.endpoints[0])}), t.set(callers)
+	c.start(request{Op: opLock, Name: t.name}).succeeds()
+	link.set(condition{delay: 200 * time.Millisecond}, gateway)
+	for range rounds { // a later round shows that the client guesses its released names again
+		jobs := awaitAll(c.startAll(callers, func(int) request { return request{Op: opLockAny, Names: names} }))
+		var releases []*call
+		for _, job := range jobs {
+			releases = append(releases, job.start(request{Op: opRelease}))
+		}
+		awaitAll(releases)
+		pause(settleTime) // the roster empties
+	}
+	reads, acquires := count("Describe")/rounds, count("Acquire")/rounds
+	t.test.Logf("%d callers made %d reads and %d acquires", callers, reads, acquires)
+	t.require(reads < callers && acquires <= 3*callers+callers/10, "got %d reads and %d acquires", reads, acquires)
 }
 
 // lockAnyKeepsOrder alternates between the SDK and Go. One name is out of service, so one caller has a useless permit.

@@ -3,6 +3,7 @@
 import { now } from "./clock.js";
 import { HeldError, QuotaError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
+import type { Guesses } from "./guesses.js";
 import type { LockOptions } from "./lock-options.js";
 import type { LockInfo } from "./reads.js";
 import { cleanupGraceMs, keepAlive, type Signals, sleep } from "./waiting.js";
@@ -18,6 +19,7 @@ export interface Bounds {
 /** What lockAll and lockAny need from their client. */
 export interface Locker {
   readonly closed: AbortSignal;
+  readonly guesses: Guesses;
   /** Returns a grant that is still unused. Many calls can start together. */
   lock(name: string, options: LockOptions, bounds: Bounds): Promise<Grant>;
   describe(name: string, bounds: Bounds): Promise<LockInfo>;

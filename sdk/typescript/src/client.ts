@@ -9,13 +9,14 @@ import { backoff, period } from "./failover.js";
 import { hasReason, isTransient } from "./failures.js";
 import { Grant } from "./grant.js";
 import type { Grants } from "./grants.js";
+import { Guesses } from "./guesses.js";
 import { Hold } from "./hold.js";
 import { type Hook, Observation } from "./hook.js";
 import { booleanVariable, tokenFromFile, variable } from "./input.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
 import { Leases } from "./leases.js";
 import { lockAll, maxLockAllNames } from "./lock-all.js";
-import { maxLockAnyNames, Pool } from "./lock-any.js";
+import { checkedNames, Pool } from "./lock-any.js";
 import {
   checkConnectOptions,
   checkExclusiveOptions,
@@ -72,6 +73,7 @@ export class Client implements AsyncDisposable {
   readonly #acquiring = new Set<Promise<unknown>>(); // the running acquiring calls
   readonly #locker: Locker = {
     closed: this.#closed.signal,
+    guesses: new Guesses(),
     lock: async (name, options, bounds) => {
       await turn(bounds.until);
       const until = bounds.waits ? bounds.until : this.#context.transport.soon(bounds.until);
@@ -207,7 +209,7 @@ export class Client implements AsyncDisposable {
 
   /** Checks the arguments of lockAny, and returns the acquire of an unused grant. */
   #prepareAny(names: readonly string[], options: LockOptions): (bounds: Bounds) => Promise<Grant> {
-    const sorted = nameSet(names, maxLockAnyNames);
+    const sorted = checkedNames(names);
     checkExclusiveOptions("lockAny", options);
     options = withSuspension(options, this.#maxSuspendMs);
     return (bounds) => new Pool(this.#locker, sorted, options, bounds).lock();

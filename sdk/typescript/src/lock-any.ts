@@ -1,18 +1,19 @@
 // Client.lockAny. docs/internals/sets.md defines the algorithm.
 
 import { type Bounds, discard, type Locker, releaseWithin, timeoutCause, tryWithin, withSignal } from "./acquiring.js";
-import { exceedsHolds } from "./acquiring.js";
+import { exceedsHolds, settleWithin } from "./acquiring.js";
+import { now } from "./clock.js";
 import { HeldError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import type { LockOptions } from "./lock-options.js";
 import type { LockInfo } from "./reads.js";
-import { maxNameBytes, shuffled } from "./sets.js";
+import { maxNameBytes, nameSet, shuffled } from "./sets.js";
 import { whenAborted } from "./waiting.js";
 
 const { createHash } = process.getBuiltinModule("node:crypto");
 
 /** A Describe lists no more holders. */
-export const maxLockAnyNames = 1000;
+const maxLockAnyNames = 1000;
 
 const rosterSuffix = "-busy";
 const turnSuffix = "-turn";
@@ -24,6 +25,17 @@ const sampleSize = 32;
 const listingDelayMs = 1000;
 /** How long a shard that does not answer can keep a caller from the names of other shards. */
 const probeMs = 1000;
+
+let latest: { given: string[]; sorted: string[] } | undefined;
+
+/** Is like nameSet, but remembers the latest result, because all callers of a pool pass the same names. */
+export function checkedNames(names: readonly string[]): string[] {
+  const same = Array.isArray(names) && names.length === latest?.given.length;
+  if (same && latest?.given.every((name, i) => name === names[i])) return latest.sorted;
+  const sorted = nameSet(names, maxLockAnyNames);
+  latest = { given: [...names], sorted };
+  return sorted;
+}
 
 /** Returns the semaphore's name for sorted names. The access rules and quotas of the first name cover it. */
 export function poolName(names: string[]): string {
@@ -93,7 +105,8 @@ export class Pool {
     const turn = await this.enter(this.name + turnSuffix, {});
     try {
       const probe = tryWithin(this.bounds, 2 * probeMs);
-      return await this.tryFree(await this.unlisted(probe), probe).catch(() => this.waitForAll());
+      const roster = await this.describe(this.name + rosterSuffix, probe);
+      return await this.tryFree(this.unlisted(roster), probe).catch(() => this.waitForAll());
     } finally {
       void discard(turn);
     }
@@ -101,34 +114,55 @@ export class Pool {
 
   /** Tries unlisted names. Returns undefined if the caller needs the turn. */
   private async guess(token: number): Promise<Grant | undefined> {
-    let sample: string[] = [];
+    const { taken } = this.locker.guesses;
+    const untaken = (name: string): boolean => !taken.has(name);
+    let candidates: string[] = []; // for the sample
     const foreign = new Set<string>();
     for (let attempt = 0; attempt < guesses; attempt++) {
-      const bounds = tryWithin(this.bounds, probeMs);
-      const [offRoster, turn, ...states] = await Promise.all([
-        this.unlisted(bounds),
-        this.describe(this.name + turnSuffix, bounds),
-        ...sample.map((name) => this.describe(name, bounds)),
-      ]);
-      const known = sample.filter((_, i) => states[i]);
-      for (const name of sample.filter((_, i) => states[i] && isForeign(states[i]))) foreign.add(name);
+      const order = shuffled(candidates.length, (i) => untaken(candidates[i]));
+      const sample = order.slice(0, sampleSize).map((i) => candidates[i]);
+      const watched = [this.name + rosterSuffix, this.name + turnSuffix, ...sample];
+      const [roster, turn, ...states] = await this.joinReads(watched);
+      const known = new Set(sample.filter((_, i) => states[i]));
+      const found = sample.filter((_, i) => states[i] && isForeign(states[i]));
+      const offRoster = this.unlisted(roster);
+      for (const name of this.locker.guesses.learnForeign(found, offRoster)) foreign.add(name);
       const unlisted = offRoster.filter((name) => !foreign.has(name));
       let free = sample.filter((_, i) => states[i] && isFree(states[i]));
       // A guess must not pass the earlier callers that have found no name.
       if (turn?.holders.length || (foreign.size > 0 && unlisted.length + free.length === 0)) break;
-      const order = shuffled(unlisted.length, () => true);
       // If the turn is unknown, the reads of a sample would probably fail too.
-      sample = turn ? order.slice(0, sampleSize).map((i) => unlisted[i]) : [];
-      if (free.length === 0) free = unlisted.filter((name) => !known.includes(name));
+      candidates = turn ? unlisted : [];
+      free = free.filter(untaken);
+      if (free.length === 0) free = unlisted.filter((name) => !known.has(name) && untaken(name));
+      if (free.length === 0) continue;
       // Callers that arrive together have consecutive tokens, and so choose different names.
       const choice = free[(token + attempt) % free.length];
+      taken.add(choice);
       try {
-        if (choice) return await this.tryName(choice, tryWithin(this.bounds, probeMs));
+        return await this.tryName(choice, tryWithin(this.bounds, probeMs));
       } catch (e) {
+        taken.delete(choice);
         if (exceedsHolds(e)) throw e;
       }
     }
     return undefined;
+  }
+
+  /** Describes locks at once, and joins the reads that are in flight. A state can thus be older than the call. */
+  private async joinReads(names: string[]): Promise<(LockInfo | undefined)[]> {
+    const { reads } = this.locker.guesses;
+    const states: (LockInfo | undefined)[] = [];
+    if (now() >= this.bounds.until || this.bounds.signals.some((signal) => signal?.aborted)) return states;
+    // A read has its own bounds, because the caller that starts it may leave first.
+    const bounds = { until: now() + probeMs, waits: false, signals: [this.locker.closed] };
+    const joined = names.map(async (name, i) => {
+      const read = reads.get(name) ?? this.describe(name, bounds).finally(() => reads.delete(name));
+      reads.set(name, read);
+      states[i] = await read;
+    });
+    await settleWithin(tryWithin(this.bounds, probeMs), joined);
+    return states;
   }
 
   /** Returns undefined after any error, because a caller need not have the verb read. */
@@ -137,8 +171,7 @@ export class Pool {
   }
 
   /** Returns the names that the roster does not list. */
-  private async unlisted(bounds: Bounds): Promise<string[]> {
-    const roster = await this.describe(this.name + rosterSuffix, bounds);
+  private unlisted(roster: LockInfo | undefined): string[] {
     const listed = new Set(roster?.holders.map((holder) => holder.value));
     return this.names.filter((_, index) => !listed.has(String(index)));
   }
@@ -188,7 +221,10 @@ export class Pool {
    */
   private async occupy(index: number, permit: Grant, ended: AbortSignal): Promise<void> {
     const end = whenAborted(ended);
-    void end.then(() => discard(permit));
+    void end.then(() => {
+      this.locker.guesses.taken.delete(this.names[index]);
+      return discard(permit);
+    });
     const bounds = { until: Infinity, waits: false, signals: [ended, this.locker.closed] };
     try {
       const entry = await this.locker.lock(this.name + rosterSuffix, { mode: "shared", value: String(index) }, bounds);

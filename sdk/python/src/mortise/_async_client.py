@@ -391,7 +391,7 @@ class AsyncClient(BaseClient):
         check_use(blocking=False)
         options = _options.lock_options(options, self._config.max_suspend)
         _options.require_exclusive("lock_any", options, strict=True)
-        return Acquire(self._lock_any(_options.lock_names(names, _lock_any.MAX_NAMES), options))
+        return Acquire(self._lock_any(_lock_any.checked_names(names), options))
 
     async def _lock_any(self, names: Sequence[str], options: LockOptions) -> AsyncGrant:
         driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))

@@ -294,7 +294,7 @@ class Client(BaseClient):
         for_block = check_use(blocking=True)
         options = _lock_options(options, self._config.max_suspend)
         _options.require_exclusive("lock_any", options, strict=True)
-        ordered, driver, owner = _options.lock_names(names, _lock_any.MAX_NAMES), self._driver, _owner()
+        ordered, driver, owner = _lock_any.checked_names(names), self._driver, _owner()
         wrap, hook = partial(_new_grant, driver, for_block), self._bind_hook()
         until = self._limit(options.get("timeout"))
         grant: Grant = driver.run(

@@ -3,9 +3,9 @@
 import copy
 import hashlib
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 
 from ._base import LockInfo, lock_info
 from ._core.engine import PERMIT_WAIT, Acquired, Engine
@@ -13,14 +13,28 @@ from ._core.hold import Hold, no_grant
 from ._core.transport import is_transient
 from ._errors import HeldError, InvalidError, MortiseError, exceeds_holds
 from ._hook import Hook
-from ._options import MAX_NAME_BYTES, LockOptions
+from ._options import MAX_NAME_BYTES, LockOptions, lock_names
 
-MAX_NAMES = 1000  # a Describe lists no more holders
+_MAX_NAMES = 1000  # a Describe lists no more holders
 _ROSTER, _TURN = "-busy", "-turn"
 _GUESSES = 16  # how often a caller follows the roster, before it assumes that unlisted names are in use
 _SAMPLE_SIZE = 32  # the number of unlisted names that a guess describes, if an earlier guess has failed
 _LISTING_DELAY = 1  # the age from which an unlisted hold is assumed to be that of another program
 _PROBE_LIMIT = 1  # how long a shard that does not answer can keep a caller from the names of other shards
+
+
+@lru_cache(maxsize=1)
+def _remembered(names: tuple[str, ...]) -> Sequence[str]:
+    return lock_names(names, _MAX_NAMES)
+
+
+def checked_names(names: Iterable[str]) -> Sequence[str]:
+    """Like lock_names, but remember the latest result, because all callers of a pool pass the same names."""
+    if isinstance(names, Iterable) and not isinstance(names, str):
+        names = tuple(names)
+        with suppress(TypeError):  # lock_names explains a name that is not a str
+            return _remembered(names)
+    return lock_names(names, _MAX_NAMES)
 
 
 def pool_name(names: Sequence[str]) -> str:
@@ -36,6 +50,13 @@ def _in_use(state: LockInfo) -> bool:
 def _is_foreign(state: LockInfo) -> bool:
     """Return whether another program seems to hold or reserve a name that the roster has not listed."""
     return bool(state.reservation) or any(holder.held_for > _LISTING_DELAY for holder in state.holders)
+
+
+async def _read_for_guesses(engine: Engine, name: str, until: float) -> LockInfo:
+    try:
+        return lock_info(await engine.read("Describe", {"name": name}, until))
+    finally:
+        del engine.guesses.reads[name]
 
 
 class Pool:
@@ -113,28 +134,53 @@ class Pool:
 
     async def _guess(self, token: int) -> Acquired | None:
         """Try unlisted names. Return None if the caller needs the turn."""
-        sample: list[str] = []
+        shared = self._engine.guesses
+        candidates: list[str] = []  # for the sample
         foreign: set[str] = set()
         for attempt in range(_GUESSES):
-            watched = [self._name + _ROSTER, self._name + _TURN, *sample]
-            roster, turn, *states = await self._describe(watched, self._within(_PROBE_LIMIT))
+            candidates = shared.untaken(candidates)
+            sample = self._engine.rng.sample(candidates, min(len(candidates), _SAMPLE_SIZE))
+            roster, turn, *states = await self._join_reads([self._name + _ROSTER, self._name + _TURN, *sample])
             known = {name: state for name, state in zip(sample, states, strict=True) if state}
-            foreign.update(name for name, state in known.items() if _is_foreign(state))
-            unlisted = [name for name in self._unlisted(roster) if name not in foreign]
+            unlisted, found = self._unlisted(roster), (name for name, state in known.items() if _is_foreign(state))
+            foreign |= shared.learn_foreign(self._engine.scheduler.now, found, unlisted)
+            unlisted = [name for name in unlisted if name not in foreign]
             free = [name for name, state in known.items() if not _in_use(state)]
             # A guess must not pass the earlier callers that have found no name.
             if (turn and turn.holders) or (foreign and not unlisted and not free):
                 break
             # If the turn is unknown, the reads of a sample would probably fail too.
-            sample = self._engine.rng.sample(unlisted, min(len(unlisted), _SAMPLE_SIZE)) if turn else []
+            candidates = unlisted if turn else []
             try:
-                if free := free or [name for name in unlisted if name not in known]:
+                if free := shared.untaken(free) or shared.untaken(name for name in unlisted if name not in known):
                     # Callers that arrive together have consecutive tokens, and so choose different names.
-                    return await self._try(free[(token + attempt) % len(free)], self._within(_PROBE_LIMIT))
+                    return await self._take(free[(token + attempt) % len(free)])
             except MortiseError as e:
                 if exceeds_holds(e):
                     raise
         return None
+
+    async def _join_reads(self, names: Sequence[str]) -> list[LockInfo | None]:
+        """Like _describe, but join the reads that are in flight. A state can thus be older than the call."""
+        engine, reads = self._engine, self._engine.guesses.reads
+        until = engine.scheduler.now + _PROBE_LIMIT  # not the limit of this caller, because others may join
+        for name in names:
+            if name not in reads:
+                reads[name] = engine.fork(partial(_read_for_guesses, name=name, until=until), until)
+        tasks = [reads[name] for name in names]
+        for task in tasks:
+            if not task.done.is_set:
+                await engine.scheduler.wait(min(until, self._until), task.done)
+        return [task.value for task in tasks]
+
+    async def _take(self, name: str) -> Acquired:
+        """Try a name, and keep the client's other guesses from it until the try fails or its hold ends."""
+        self._engine.guesses.taken.add(name)
+        try:
+            return await self._try(name, self._within(_PROBE_LIMIT))
+        except BaseException:
+            self._engine.guesses.taken.discard(name)
+            raise
 
     def _unlisted(self, roster: LockInfo | None) -> list[str]:
         listed = {holder.value for holder in roster.holders} if roster else set()
@@ -188,5 +234,6 @@ class Pool:
         # Without the entry, another caller only needs a further guess.
         entry = engine.fork(partial(self._lock_internal, name=self._name + _ROSTER, options=listed))
         await engine.scheduler.wait(math.inf, hold.ended)
+        engine.guesses.taken.discard(hold.name)
         engine.release(permit)
         engine.discard(entry)

@@ -14,6 +14,7 @@ from .._options import Config, LockOptions
 from .acquire import AcquireCall, PendingAcquire
 from .call import Call
 from .failover import HEDGE_DELAY
+from .guesses import Guesses
 from .hold import Group, Hold, lease_end
 from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
@@ -115,6 +116,7 @@ class Engine:
         self.transport = Transport(self.scheduler, config, rng)
         self.leases = Leases()
         self.closed = False
+        self.guesses = Guesses()
         self.config, self._name, self.rng = config, name, rng
         self._operations: dict[Task[Any], Operation[Any]] = {}
         self._session: Session | None = None  # the latest

@@ -33,6 +33,7 @@ final class LockAny {
     /** The acquires that the end of the call withdraws, which discards their grants unused. */
     private final List<PendingGrant> surplus = new ArrayList<>();
     private LockHeldException busy; // the latest report of a busy name
+    private String taken; // the name that the end of the call gives back, or null
 
     LockAny(MortiseClient client, Pool pool, LockOptions options, TimeLimit limit) {
         options.requireExclusiveStrict("the locks of lockAny");
@@ -50,11 +51,13 @@ final class LockAny {
             PendingGrant won = waits ? await(token) : tryFree(pool.names(), limit);
             Grant grant = MortiseClient.handOver(MortiseClient.awaitGrant(won));
             occupy(grant, permit);
+            taken = null;
             surplus.removeAll(List.of(permit, won));
             return grant;
         } catch (MortiseException e) {
             throw explain(limit.explain(e, busy));
         } finally {
+            giveBack();
             surplus.reversed().forEach(acquire -> acquire.withdraw.run()); // the names, the turn, then the permit
         }
     }
@@ -93,37 +96,59 @@ final class LockAny {
 
     /** Tries unlisted names. The result is empty if the caller needs the turn. */
     private Optional<PendingGrant> guess(long token) throws InterruptedException {
-        List<String> sample = List.of();
+        Guesses shared = client.guesses;
+        List<String> candidates = List.of(); // for the sample
         Set<String> foreign = new HashSet<>();
         for (int attempt = 0; attempt < GUESSES && !limit.passed(); attempt++) {
+            List<String> sample = sampleOf(shared.untaken(candidates));
             List<String> watched = Stream.concat(sample.stream(), Stream.of(pool.turn(), pool.roster())).toList();
-            List<Optional<LockInfo>> states = describe(watched, limit.within(PROBE_NANOS));
-            foreign.addAll(select(sample, states, LockAny::isForeign));
-            List<String> unlisted = without(unlisted(states.getLast()), foreign);
+            List<Optional<LockInfo>> states = joinReads(watched);
+            List<String> offRoster = unlisted(states.getLast());
+            foreign.addAll(shared.learnForeign(select(sample, states, LockAny::isForeign), offRoster));
+            List<String> unlisted = without(offRoster, foreign);
             List<String> free = select(sample, states, state -> !inUse(state));
             // A guess must not pass the earlier callers that have found no name.
             if (holders(states.get(sample.size())).findAny().isPresent()
                     || !foreign.isEmpty() && unlisted.isEmpty() && free.isEmpty()) {
                 break;
             }
-            if (free.isEmpty()) {
-                free = without(unlisted, select(sample, states, LockAny::inUse));
-            }
             // If the turn is unknown, the reads of a sample would probably fail too.
-            sample = states.get(sample.size()).isPresent() ? sampleOf(unlisted) : List.of();
+            candidates = states.get(sample.size()).isPresent() ? unlisted : List.of();
+            // Callers that arrive together have consecutive tokens, and so choose different names.
+            long index = token + attempt;
+            taken = shared.take(free, index)
+                    .or(() -> shared.take(without(unlisted, Set.copyOf(select(sample, states, known -> true))), index))
+                    .orElse(null);
             try {
-                if (!free.isEmpty()) {
-                    // Callers that arrive together have consecutive tokens, and so choose different names.
-                    String name = free.get(Math.floorMod(token + attempt, free.size()));
-                    return Optional.of(tryName(name, limit.within(PROBE_NANOS)));
+                if (taken != null) {
+                    return Optional.of(tryName(taken, limit.within(PROBE_NANOS)));
                 }
             } catch (MortiseException e) {
+                giveBack();
                 if (QuotaException.exceedsHolds(e)) {
                     throw e;
                 }
             }
         }
         return Optional.empty();
+    }
+
+    private void giveBack() {
+        if (taken != null) {
+            client.guesses.giveBack(taken);
+            taken = null;
+        }
+    }
+
+    /** Is like {@link #describe}, but joins the reads that are in flight. A state can thus be older than the call. */
+    private List<Optional<LockInfo>> joinReads(List<String> names) throws InterruptedException {
+        var reads = names.stream().map(name -> client.guesses.read(client, name, PROBE_NANOS)).toList();
+        try {
+            limit.within(PROBE_NANOS).await(CompletableFuture.allOf(reads.toArray(CompletableFuture[]::new)));
+        } catch (MortiseException e) {
+            // The other results still count.
+        }
+        return reads.stream().map(read -> Optional.ofNullable(read.getNow(null))).toList();
     }
 
     /** Returns the names whose state is known and passes a test. */
@@ -227,6 +252,11 @@ final class LockAny {
         // Without the entry, another caller only needs a further guess.
         LockOptions listing = LockOptions.shared().withValue(String.valueOf(pool.names().indexOf(grant.name())));
         PendingGrant entry = client.acquire(pool.roster(), listing, 0, false);
-        grant.whenEnded(() -> List.of(entry, permit).forEach(acquire -> acquire.withdraw.run()));
+        Guesses shared = client.guesses;
+        String name = grant.name();
+        grant.whenEnded(() -> {
+            shared.giveBack(name);
+            List.of(entry, permit).forEach(acquire -> acquire.withdraw.run());
+        });
     }
 }

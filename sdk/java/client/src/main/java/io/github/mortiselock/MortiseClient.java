@@ -46,6 +46,7 @@ public final class MortiseClient implements AutoCloseable {
 
     final Set<Election> elections = ConcurrentHashMap.newKeySet();
     final Set<Share> shares = ConcurrentHashMap.newKeySet();
+    final Guesses guesses = new Guesses();
     final Engine engine;
     private final Owners owners;
     private final long requestTimeout;
