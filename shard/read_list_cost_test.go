@@ -1,10 +1,13 @@
 package shard
 
 import (
+	"flag"
 	"slices"
 	"strings"
 	"testing"
 )
+
+var longFlag = flag.Bool("long", false, "run TestListingCost with 20,000 and two million locks")
 
 // listAll reads up to the given number of pages. It returns their names and the records that the scans visited.
 func listAll(t *testing.T, m *Machine, x *Listing, pages int) (names []string, visited int) {
@@ -29,9 +32,14 @@ func listAll(t *testing.T, m *Machine, x *Listing, pages int) (names []string, v
 	return names, visited
 }
 
-// TestListingCost counts the records that each kind of listing visits, in shards whose sizes differ by a factor of ten.
+// TestListingCost counts the records that each kind of listing visits, in shards whose sizes differ by a factor of ten,
+// or of a hundred with -long.
 func TestListingCost(t *testing.T) {
 	const few, pageSize, allPages = 10, 100, 1 << 30
+	sizes := []int{10_000, 100_000}
+	if *longFlag {
+		sizes = []int{20_000, 2_000_000}
+	}
 	many, scarce := SessionID{1, 1}, SessionID{1, 2}
 	all := func(n int) int { return n }
 	exactly := func(n int) func(int) int { return func(int) int { return n } }
@@ -63,8 +71,9 @@ func TestListingCost(t *testing.T) {
 	}
 	for _, restored := range []bool{false, true} {
 		small := map[string]int{}
-		for _, locks := range []int{10_000, 100_000} {
+		for _, locks := range sizes {
 			r := newRig(t)
+			r.m.limits.HoldsPerRegistration = 2_000_000
 			r.acquireMany(r.registerSession(many, "many"), 0, locks, 0)
 			r.acquireMany(r.registerSession(scarce, "scarce"), 0, few, 1e12)
 			if restored {
@@ -83,11 +92,15 @@ func TestListingCost(t *testing.T) {
 				base, measured := small[c.name]
 				limit := base + base/4 + 8
 				if c.linear {
-					limit = 12 * base
+					limit = base * locks / sizes[0] * 12 / 10
 				}
-				if measured && visited > limit {
-					t.Errorf("%s, restored %t: visited %d records, and %d among ten times as many locks",
-						c.name, restored, base, visited)
+				if measured {
+					report := t.Logf
+					if visited > limit {
+						report = t.Errorf
+					}
+					report("%s, restored %t: visited %d records among %d locks, and %d among %d; the limit is %d",
+						c.name, restored, base, sizes[0], visited, locks, limit)
 				}
 				small[c.name] = visited
 			}
