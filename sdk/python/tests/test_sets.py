@@ -58,6 +58,12 @@ def test_pool_name_fits_and_ends_at_a_character():
     assert _lock_any.pool_name(names) == f"{'é' * 242}#pool-{digest}"
 
 
+def test_remembered_names_do_not_hide_other_arguments() -> None:
+    assert _lock_any.checked_names(iter("ba")) == _lock_any.checked_names(["b", "a"]) == ["a", "b"]
+    for names in ("ba", ["b", ["a"]], ["b", ""], None):
+        pytest.raises(mortise.InvalidError, _lock_any.checked_names, names)
+
+
 def reject_at_quota(w, rejects, retry_after_ms=100):
     full, respond = Rejection(429, "QUOTA_EXCEEDED"), w.respond
     full.response.body["error"].update(limit_name="client_holds", retry_after_ms=retry_after_ms)

@@ -52,9 +52,10 @@ def _is_foreign(state: LockInfo) -> bool:
     return bool(state.reservation) or any(holder.held_for > _LISTING_DELAY for holder in state.holders)
 
 
-async def _read_for_guesses(engine: Engine, name: str, until: float) -> LockInfo:
+async def _read_for_guesses(engine: Engine, name: str, until: float) -> LockInfo | None:
     try:
-        return lock_info(await engine.read("Describe", {"name": name}, until))
+        response = await engine.read("Describe", {"name": name}, until)
+        return lock_info(response) if response else None
     finally:
         del engine.guesses.reads[name]
 
