@@ -113,6 +113,16 @@ def test_only_check_joins_a_transaction(a, name, driver, autocommit):
         assert query(db, count) == 0
 
 
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_block_of_a_driver_in_autocommit_mode_is_a_transaction(a, name, driver):
+    with open_db(driver) as db, a.lock(name) as grant:
+        query(db, fence.ddl("postgres", "python_fence"))
+        with db.transaction() if driver == "psycopg" else db:
+            with pytest.raises(mortise.InvalidError, match="join"), fence.transaction(db, grant, table="python_fence"):
+                pass
+            fence.check(db, grant, table="python_fence")
+
+
 @pytest.mark.parametrize("level", ["READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 @pytest.mark.parametrize("driver", ["psycopg", *MYSQL_DRIVERS])
 def test_stale_snapshot_is_rejected(a, name, driver, level):

@@ -1,4 +1,4 @@
-"""The work of a fenced transaction, as the database counts it, does not depend on the size of the fence table."""
+"""A fenced transaction has few round trips, and the database's work does not depend on the size of the fence table."""
 
 import asyncio
 import os
@@ -70,6 +70,32 @@ def test_postgres(a, name, collation):
                 print_time(db, grant, size)
         for connect_db in (asyncpg.connect, partial(psycopg.AsyncConnection.connect, autocommit=True)):
             assert asyncio.run(async_reads(connect_db)) <= 1
+
+
+def test_round_trips_of_psycopg(a, name, tmp_path):
+    with open_db("psycopg") as db, a.lock(name) as grant, (tmp_path / "trace").open("w") as trace:
+        query(db, fence.ddl("postgres", TABLE))
+        db.pgconn.trace(trace.fileno())
+        with fence.transaction(db, grant, table=TABLE):
+            pass
+        db.pgconn.untrace()
+    assert (tmp_path / "trace").read_text().count("ReadyForQuery") == 7
+
+
+def test_asyncpg_prepares_only_constant_statements(name):
+    async def prepared_after_each_grant():
+        db, counts = await asyncpg.connect(URL), []
+        await db.execute(fence.ddl("postgres", TABLE))
+        async with mortise.AsyncClient.from_env() as client:
+            for _ in range(2):
+                async with client.lock(name) as grant, fence.async_transaction(db, grant, table=TABLE):
+                    pass
+                counts.append(await db.fetchval("SELECT count(*) FROM pg_prepared_statements"))
+        await db.close()
+        return counts
+
+    first, second = asyncio.run(prepared_after_each_grant())
+    assert first == second
 
 
 @pytest.mark.parametrize("driver", MYSQL_DRIVERS)

@@ -41,6 +41,7 @@ _PROBE = "probe"  # shows that a connection has a transaction
 _FENCED = "fenced"  # shows that the transaction of the check is still open
 _SET_MARKER = "SELECT set_config('mortise.{}', 'set', true)"
 _GET_MARKER = "SELECT current_setting('mortise.{}', true)"
+_LIBPQ_IDLE = 0  # PQTRANS_IDLE
 _ENDED_EARLY = (
     "the fenced transaction ended early, so later statements were not fenced; "
     "do not commit, roll back, run DDL or continue after an error in it"
@@ -102,6 +103,18 @@ def _values(row: Any) -> list[Any]:
 
 def _is_set(rows: _Rows) -> bool:
     return bool(_values(rows[0])[0] == "set")
+
+
+def _is_idle_psycopg(connection: Any) -> bool:
+    """Return whether psycopg 3 knows that the next statement commits by itself, which saves the probe's round trips.
+
+    The status of other drivers is no proof. In autocommit mode, psycopg2 begins the transaction of a with block only at
+    its first statement, and asyncpg's status does not show whether a statement is still running.
+    """
+    libpq = getattr(connection, "pgconn", None)
+    if libpq is None or connection.autocommit is not True:
+        return False
+    return bool(libpq.transaction_status == _LIBPQ_IDLE and not libpq.pipeline_status)
 
 
 @functools.cache
@@ -172,6 +185,8 @@ class _Connection:
 
     def in_transaction(self) -> bool:
         """Return whether the next write belongs to a transaction, which the driver may not have begun yet."""
+        if _is_idle_psycopg(self._connection):
+            return False
         if self.dialect != "sqlite":  # in SQLite a savepoint begins a transaction
             self.set_marker(_PROBE)
             return self.has_marker(_PROBE)
@@ -199,11 +214,19 @@ class _AsyncConnection:
             rows = await cursor.fetchall() if cursor.description else []
         return rows
 
+    async def _execute_step(self, statement: str) -> _Rows:
+        """Return rows that may be empty tuples, because the steps for PostgreSQL only test whether there are any."""
+        if not hasattr(self._connection, "fetch"):
+            return await self.execute(statement)
+        # asyncpg's fetch would prepare each new text, which takes a round trip and evicts a statement from its cache.
+        count = (await self._connection.execute(statement)).rpartition(" ")[2]  # of "SELECT 1", "INSERT 0 1" or "DO"
+        return [()] * int(count) if count.isdigit() else []
+
     async def run(self, steps: _Steps) -> None:
         rows: Any = None
         with suppress(StopIteration):
             while True:
-                rows = await self.execute(steps.send(rows))
+                rows = await self._execute_step(steps.send(rows))
 
     async def set_marker(self, name: str) -> None:
         await self.execute(_SET_MARKER.format(name))
@@ -212,6 +235,8 @@ class _AsyncConnection:
         return _is_set(await self.execute(_GET_MARKER.format(name)))
 
     async def in_transaction(self) -> bool:
+        if _is_idle_psycopg(self._connection):
+            return False
         await self.set_marker(_PROBE)
         return await self.has_marker(_PROBE)
 

@@ -324,10 +324,11 @@ public final class Fence {
 
         /** The marker is a savepoint, or in PostgreSQL a local setting. It exists only until its transaction ends. */
         void setMarker() throws SQLException {
+            if (dialect == Dialect.POSTGRES) {
+                return; // SqlTimeouts.limitStatements has set it
+            }
             try (Statement statement = connection.createStatement()) {
-                statement.execute(dialect == Dialect.POSTGRES
-                        ? "SELECT set_config('mortise.fenced', 'set', true)"
-                        : "SAVEPOINT mortise_fenced");
+                statement.execute("SAVEPOINT mortise_fenced");
             }
         }
 

@@ -10,6 +10,8 @@ import java.util.List;
 
 /** Lowers the timeouts with which a database ends the transaction of a paused client. Stricter ones stay unchanged. */
 final class SqlTimeouts {
+    private static final String POSTGRES_MARKER = ", set_config('mortise.fenced', 'set', true)";
+
     private final Connection connection;
     private final Fence.Dialect dialect;
     private final List<String> undo = new ArrayList<>();
@@ -22,7 +24,7 @@ final class SqlTimeouts {
 
     /** Limits the time for which the client may send no statement or data, or read no result. */
     void limitClient(Duration limit) throws SQLException {
-        lower("'idle_in_transaction_session_timeout', 'tcp_user_timeout'",
+        lower("'idle_in_transaction_session_timeout', 'tcp_user_timeout'", "",
                 "'wait_timeout', 'net_read_timeout', 'net_write_timeout', "
                         + "'idle_transaction_timeout', 'idle_write_transaction_timeout'", limit);
         if (dialect == Fence.Dialect.MYSQL) {
@@ -30,17 +32,20 @@ final class SqlTimeouts {
         }
     }
 
-    /** Limits running statements. MariaDB has only max_statement_time, and MySQL only max_execution_time. */
+    /**
+     * Limits running statements. MariaDB has only max_statement_time, and MySQL only max_execution_time. In PostgreSQL
+     * it also sets the transaction's marker, which saves a round trip.
+     */
     void limitStatements(Duration limit) throws SQLException {
-        lower("'statement_timeout'", "'max_statement_time', 'max_execution_time'", limit);
+        lower("'statement_timeout'", POSTGRES_MARKER, "'max_statement_time', 'max_execution_time'", limit);
     }
 
-    private void lower(String postgres, String mysql, Duration limit) throws SQLException {
+    private void lower(String postgres, String otherColumns, String mysql, Duration limit) throws SQLException {
         long millis = Math.max(limit.toMillis(), 1); // 0 disables a timeout
         try (Statement statement = connection.createStatement()) {
             if (dialect == Fence.Dialect.POSTGRES) { // the settings are local to the transaction
                 statement.execute("SELECT set_config(name, LEAST(NULLIF(setting::bigint, 0), " + millis
-                        + ")::text, true) FROM pg_settings WHERE name IN (" + postgres + ")");
+                        + ")::text, true)" + otherColumns + " FROM pg_settings WHERE name IN (" + postgres + ")");
             } else if (dialect == Fence.Dialect.MYSQL) {
                 lowerMysql(statement, mysql, (millis + 999) / 1000);
             }

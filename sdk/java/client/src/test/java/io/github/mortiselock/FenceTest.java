@@ -91,6 +91,22 @@ class FenceTest extends ServerTest {
         assertRows(1);
     }
 
+    @Test
+    void transactionAddsFiveStatementsInPostgres() throws Exception {
+        open(Dialect.POSTGRES, "statements");
+        AtomicLong statements = new AtomicLong();
+        try (Connection connection = source.getConnection()) {
+            Connection counting = proxy(Connection.class, (proxy, method, args) -> {
+                if (method.getName().endsWith("Statement")) {
+                    statements.incrementAndGet();
+                }
+                return method.invoke(connection, args);
+            });
+            fence.transaction(lend(counting), client.lock("fence/statements"), unused -> 0);
+        }
+        assertEquals(5, statements.get());
+    }
+
     @ParameterizedTest
     @EnumSource
     void lockAllIsCheckedInByteOrder(Dialect dialect) throws Exception {
