@@ -36,7 +36,8 @@ type limit struct {
 	per int
 	// processes is the number of successive CLI commands. Each needs one more round trip for its connection.
 	processes float64
-	// commands is the number of commands in the log for each item, including those of the untimed steps.
+	// commands is the number of commands in the log for each item, including those of the untimed steps. For a
+	// feature of the servers, it is the number that the returning node applies.
 	commands float64
 }
 
@@ -86,9 +87,9 @@ var features = []feature{
 	{name: "close", work: "close a session with n locks", size: 100, through: []string{httpAPI},
 		limit: limit{trips: 1, commands: 1}, run: closeSession},
 	{name: "restart", work: "a killed node returns to n locks", size: 5000, servers: true,
-		prepare: holdAll, run: restartNode},
+		limit: limit{commands: 1}, prepare: holdAll, run: restartNode},
 	{name: "catch-up", work: "a killed node returns, and has missed n locks", size: 5000, servers: true,
-		run: catchUp},
+		limit: limit{commands: 1}, run: catchUp},
 }
 
 // poolLimit counts the permit, the reads, the try and the release. A caller takes and releases three locks.
@@ -297,7 +298,7 @@ func closeSession(p *pass) {
 
 // returnAfter kills the last node, and measures from its next start until it has applied all committed entries.
 func (p *pass) returnAfter(absence func()) {
-	node := p.cluster.Servers[len(p.cluster.Servers)-1]
+	node := p.bench.lastNode()
 	p.cluster.WaitCaughtUp(stepTimeout)
 	p.cluster.Kill(node)
 	absence()

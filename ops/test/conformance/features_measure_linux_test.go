@@ -155,6 +155,10 @@ func (b *bench) measure(t *testing.T, f feature, stream uint64, columns []string
 	}
 	for _, n := range slices.Sorted(maps.Keys(bySize)) {
 		for _, factor := range []int{1, sizeFactor} {
+			if f.servers {
+				t.Run(fmt.Sprint(n*factor), func(t *testing.T) { measureReturn(t, f, rng, bySize[n][0], factor) })
+				continue
+			}
 			b.runPass(t, pass{rng: rng, n: n * factor}, nil, func(owner *pass) {
 				s := series{b, t, f, pass{rng: rng, n: owner.n}}
 				if f.prepare != nil {
@@ -167,9 +171,37 @@ func (b *bench) measure(t *testing.T, f feature, stream uint64, columns []string
 				}
 			})
 		}
+		if t.Failed() {
+			return
+		}
 		results.save(t, bySize[n])
 	}
 }
+
+// measureReturn measures a feature of the servers at one size, after the same node has returned to no locks. It starts
+// its own cluster, because a node also replays the log of earlier passes.
+func measureReturn(t *testing.T, f feature, rng *rand.Rand, c *cell, factor int) {
+	b, n := startBench(t, nil), c.N*factor
+	for range 2 { // the first restart may wait for elections
+		empty := b.runPass(t, pass{}, nil, restartNode).Millis
+		c.EmptyMillis = min(cmp.Or(c.EmptyMillis, empty), empty)
+	}
+	b.runPass(t, pass{rng: rng, n: n}, nil, func(p *pass) {
+		if f.prepare != nil {
+			p.fixture = f.prepare(p)
+		}
+		f.run(p)
+		if factor == 1 {
+			c.Small = p.cost
+			return
+		}
+		time.Sleep(sampleAge)
+		applied := cluster.Metric(t, b.lastNode().HTTP, "mortise_node_applied_commands_total")
+		c.Large, c.Commands = p.cost, applied/float64(n)
+	})
+}
+
+func (b *bench) lastNode() *cluster.Server { return b.cluster.Servers[len(b.cluster.Servers)-1] }
 
 func (f feature) has(name string) bool {
 	if f.servers {
@@ -206,11 +238,7 @@ func (s series) run(c *cell, delay time.Duration) cost {
 
 func (s series) measureSmall(cells []*cell) {
 	for _, c := range cells {
-		c.Small = s.run(c, 0)
-		if s.feature.servers {
-			continue
-		}
-		c.Small = c.Small.least(s.run(c, 0))
+		c.Small = s.run(c, 0).least(s.run(c, 0))
 		// Work overlaps with the delay, so the count is exact only if the delay dominates.
 		delay := min(max(5*c.Small.Millis/s.feature.tripLimit(c), 20), 500)
 		slow := s.run(c, time.Duration(delay*float64(time.Millisecond)))
@@ -219,10 +247,6 @@ func (s series) measureSmall(cells []*cell) {
 }
 
 func (s series) measureLarge(cells []*cell) {
-	if s.feature.servers {
-		cells[0].Large = s.run(cells[0], 0)
-		return
-	}
 	commands := func() int {
 		time.Sleep(sampleAge)
 		return total(s.t, s.cluster, commandsMetric)

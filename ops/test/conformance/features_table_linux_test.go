@@ -46,6 +46,8 @@ type cell struct {
 	Commands  float64 `json:"commands_per_item"` // at the larger size
 	Small     cost    `json:"small"`
 	Large     cost    `json:"large"`
+	// EmptyMillis is the limit of a feature of the servers: the time in which the node returns to no locks.
+	EmptyMillis float64 `json:"without_locks_ms,omitempty"`
 }
 
 func (c *cell) timeGrowth() float64 { return c.Large.Millis / c.Small.Millis }
@@ -132,7 +134,9 @@ func (r *figures) row(f feature) []string {
 		}
 		c, limit := r.Cells[i], f.tripLimit(r.Cells[i])
 		text := fmt.Sprintf("%.0f, %s", c.Small.Millis, boldIf(c.timeGrowth() > maxGrowth, "%.0f", c.Large.Millis))
-		if !f.servers {
+		if f.servers {
+			limits = append(limits, fmt.Sprintf("%.0f ms", c.EmptyMillis))
+		} else {
 			trips := math.Ceil(c.Trips - 0.25) // a one-way trip counts as one, and noise as none
 			text = boldIf(trips > maxTripFactor*limit, "%.0f", max(trips, 1)) + ": " + text
 			limits = appendNew(limits, fmt.Sprint(limit))
@@ -143,10 +147,7 @@ func (r *figures) row(f feature) []string {
 	if sizes == nil {
 		return nil
 	}
-	used := ""
-	if !f.servers {
-		used = fmt.Sprintf("%.1f (%g)", commands, f.limit.commands)
-	}
+	used := fmt.Sprintf("%.1f (%g)", commands, f.limit.commands)
 	return slices.Concat(
 		[]string{"`" + f.name + "`: " + f.work, strings.Join(sizes, "/"), strings.Join(limits, "/")},
 		texts, []string{used, boldIf(memory > maxGrowth, "%.1f", memory)})
