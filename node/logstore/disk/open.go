@@ -19,10 +19,11 @@ import (
 
 // Defaults and limits.
 const (
-	defaultMemTableSize = 64 << 20
-	cacheSize           = 32 << 20
+	// Pebble keeps at least two memtables resident, and the log is read only at a start.
+	defaultMemTableSize = 16 << 20
+	cacheSize           = 8 << 20
 	// fullSizeMemory is the Options.MemoryLimit below which those two sizes shrink in proportion.
-	fullSizeMemory = 2 << 30
+	fullSizeMemory = 512 << 20
 	// defaultLowSpace leaves enough space for the WALs and flushes of two memtables.
 	defaultLowSpace      = 256 << 20
 	defaultSlowThreshold = 500 * time.Millisecond
@@ -80,7 +81,7 @@ type Options struct {
 	WatermarkInterval time.Duration
 	// StallTimeout is the duration of a file operation at which the store fails. Default 60 s.
 	StallTimeout time.Duration
-	// MemTableSize is Pebble's memtable size in bytes. Default 64 MiB.
+	// MemTableSize is Pebble's memtable size in bytes. Default 16 MiB.
 	MemTableSize int
 	// MemoryLimit, if set, is the memory of the process in bytes. It lowers the default sizes of the memtables and the
 	// cache so that they take at most about a seventh of it.

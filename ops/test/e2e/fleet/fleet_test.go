@@ -177,8 +177,8 @@ func TestFleetOverload(t *testing.T) {
 	}
 	margin := 32 << 20 // the heap grows between collections
 	if testing.Short() {
-		// The log store's memtables start small and double up to 64 MiB. A short run may not have reached that size.
-		margin += 64 << 20
+		// The log store's memtables start small and double up to 16 MiB. A short run may not have reached that size.
+		margin += 32 << 20
 	}
 	for _, n := range f.nodes {
 		early, late := f.usage.peakRSS(n, start.Add(duration*2/3)), f.usage.peakRSS(n, start.Add(duration))
