@@ -90,6 +90,7 @@ func TestOverlappingShortHoldsKeepTheirLease(t *testing.T) {
 	}
 }
 
+// The only entries of a shard whose waiters poll are those that log the leader's time every 5 s, for the age of a wait.
 func TestPollsWriteNothing(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, NoHistory: true})
 	holder := w.Lock(w.AddClient().Open(10*second), exclusive("busy", 0), 5*second)
@@ -100,10 +101,11 @@ func TestPollsWriteNothing(t *testing.T) {
 		waits = append(waits, g)
 		mustReach(t, w, second, func() bool { return g.Queued })
 	}
-	before := w.entries()
+	commands := func() int { return sumCounter(func(c worker.Counters) uint64 { return c.Commands }, w.nodes...) }
+	entriesBefore, commandsBefore := w.entries(), commands()
 	w.Run(60 * second)
-	if w.entries() != before {
-		t.Errorf("waiting for a minute took %d entries", w.entries()-before)
+	if entries, n := w.entries()-entriesBefore, commands()-commandsBefore; entries > 60/5 || n > 0 {
+		t.Errorf("waiting for a minute took %d entries with %d commands", entries, n)
 	}
 	holder.Release()
 	w.Until(10*second, func() bool { return waits[len(waits)-1].Token != 0 })
