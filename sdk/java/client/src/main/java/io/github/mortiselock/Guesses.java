@@ -8,6 +8,7 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BiConsumer;
 
 /**
  * What the callers of {@link MortiseClient#lockAny} in one client share, so that n callers that arrive together neither
@@ -34,10 +35,16 @@ final class Guesses {
         if (earlier != null) {
             return earlier;
         }
-        client.describeAsync(name, Tier.STRICT).orTimeout(limitNanos, TimeUnit.NANOSECONDS).whenComplete((info, e) -> {
-            reads.remove(name); // first, so that the next guess of a caller does not get the same state
+        BiConsumer<LockInfo, Throwable> finish = (info, error) -> {
+            reads.remove(name, shared); // first, so that the next guess of a caller does not get the same state
             shared.complete(info);
-        });
+        };
+        try {
+            client.describeAsync(name, Tier.STRICT).orTimeout(limitNanos, TimeUnit.NANOSECONDS).whenComplete(finish);
+        } catch (Throwable e) { // such as an OutOfMemoryError, which the client survives
+            finish.accept(null, e);
+            throw e;
+        }
         return shared;
     }
 

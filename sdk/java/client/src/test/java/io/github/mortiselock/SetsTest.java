@@ -78,6 +78,14 @@ class SetsTest extends ServerTest {
     }
 
     @Test
+    void guessDoesNotJoinAReadThatFailedToStart() {
+        String unpaired = String.valueOf(Character.MIN_HIGH_SURROGATE);
+        for (int i = 0; i < 2; i++) {
+            assertThrows(IllegalArgumentException.class, () -> client.guesses.read(client, unpaired, MINUTE.toNanos()));
+        }
+    }
+
+    @Test
     void lossOfANameReturnsItsPermit() throws Exception {
         List<String> names = names("lost", 1);
         Grant grant = client.tryLockAny(names).orElseThrow();
