@@ -160,7 +160,7 @@ func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
 	var candidates []string      // for the sample
 	foreign := map[string]bool{} // the names that other programs hold or reserve
 	for attempt := range uint64(guesses) {
-		sample := shared.untaken(prefix, candidates)
+		sample := shared.preferUntaken(prefix, candidates)
 		rand.Shuffle(len(sample), func(i, j int) { sample[i], sample[j] = sample[j], sample[i] })
 		sample = sample[:min(len(sample), sampleSize)]
 		states := shared.describe(ctx, p.c, append([]string{p.name + rosterSuffix, p.name + turnSuffix}, sample...))

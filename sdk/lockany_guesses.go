@@ -86,10 +86,14 @@ func (s *guessState) learnForeign(prefix string, found, names []string) (foreign
 	return foreign
 }
 
-// untaken removes the taken names from names.
-func (s *guessState) untaken(prefix string, names []string) []string {
+// preferUntaken removes the taken names from names, unless no name would remain. A name that the client has won in
+// another pool is never listed, so only a sample can find it foreign.
+func (s *guessState) preferUntaken(prefix string, names []string) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !slices.ContainsFunc(names, func(name string) bool { return !s.taken[prefix+name] }) {
+		return names
+	}
 	return slices.DeleteFunc(names, func(name string) bool { return s.taken[prefix+name] })
 }
 

@@ -165,14 +165,16 @@ func lockAnyRoundTrips(t *trial) {
 	c.setLink(condition{})
 }
 
+// countCalls returns the number of calls of a method that a cluster has served.
+func (t *trial) countCalls(c *cluster.Cluster, method string) int {
+	return total(t.test, c, fmt.Sprintf("mortise_gateway_call_seconds_count{method=%q}", method))
+}
+
 // lockAnySharesReads counts reads and acquires. With a read of the roster for each caller, the cost would be quadratic.
 // The link is slow, so that the callers guess at the same time.
 func lockAnySharesReads(t *trial) {
 	const callers, rounds = 100, 2
 	own := cluster.Start(t.test, 1)
-	count := func(method string) int {
-		return total(t.test, own, fmt.Sprintf("mortise_gateway_call_seconds_count{method=%q}", method))
-	}
 	gateway := t.driver.sdk.addresses(own.Servers[0])[0]
 	link := startProxy(t.test, []string{gateway})
 	c, names := t.open(request{Endpoint: t.endpoint(link.endpoints[0])}), t.set(callers)
@@ -187,9 +189,45 @@ func lockAnySharesReads(t *trial) {
 		awaitAll(releases)
 		pause(settleTime) // the roster empties
 	}
-	reads, acquires := count("Describe")/rounds, count("Acquire")/rounds
+	reads, acquires := t.countCalls(own, "Describe")/rounds, t.countCalls(own, "Acquire")/rounds
 	t.test.Logf("%d callers made %d reads and %d acquires", callers, reads, acquires)
-	t.require(reads < callers && acquires < 4*callers, "got %d reads and %d acquires", reads, acquires)
+	t.require(reads < callers && acquires <= 3*callers+callers/10, "got %d reads and %d acquires", reads, acquires)
+}
+
+// lockAnyRemembersForeignNames starts its callers one after another, so that they cannot join each other's reads. One
+// sample covers the pool, and the client remembers its result for a second.
+func lockAnyRemembersForeignNames(t *trial) {
+	const callers, readsPerGuess = 8, 2
+	own, names := cluster.Start(t.test, 1), t.set(4*callers)
+	c := t.open(request{Endpoint: t.endpoint(t.driver.sdk.addresses(own.Servers[0])[0])})
+	for i, name := range names {
+		if i%4 > 0 {
+			c.start(request{Op: opReserve, Name: name, Duration: hour}).succeeds()
+		}
+	}
+	start := time.Now()
+	for range callers {
+		c.start(request{Op: opLockAny, Names: names}).succeeds()
+	}
+	samples := 2 + int(time.Since(start)/time.Second)
+	reads, limit := t.countCalls(own, "Describe"), callers*readsPerGuess+samples*(readsPerGuess+len(names))
+	t.test.Logf("%d callers made %d reads, of at most %d", callers, reads, limit)
+	t.require(reads <= limit, "got %d reads, want at most %d", reads, limit)
+}
+
+// lockAnyInOverlappingPools has a caller whose only unlisted name is held by its own client. Two guesses and a probe
+// take 7 reads, and all 16 guesses would take 32.
+func lockAnyInOverlappingPools(t *trial) {
+	own, names := cluster.Start(t.test, 1), t.set(2)
+	c := t.open(request{Endpoint: t.endpoint(t.driver.sdk.addresses(own.Servers[0])[0])})
+	c.start(request{Op: opLockAny, Names: names[:1]}).succeeds()
+	c.start(request{Op: opLockAny, Names: names}).succeeds()
+	pause(settleTime) // the first hold becomes old enough to be foreign
+	before := t.countCalls(own, "Describe")
+	c.start(request{Op: opLockAny, Names: names}).keepsWaiting(settleTime)
+	reads := t.countCalls(own, "Describe") - before
+	t.test.Logf("the caller made %d reads", reads)
+	t.require(reads < 16, "got %d reads", reads)
 }
 
 // lockAnyKeepsOrder alternates between the SDK and Go. One name is out of service, so one caller has a useless permit.

@@ -119,7 +119,9 @@ export class Pool {
     let candidates: string[] = []; // for the sample
     const foreign = new Set<string>();
     for (let attempt = 0; attempt < guesses; attempt++) {
-      const order = shuffled(candidates.length, (i) => untaken(candidates[i]));
+      // A name that the client has won in another pool is never listed, so only a sample can find it foreign.
+      const allTaken = !candidates.some(untaken);
+      const order = shuffled(candidates.length, (i) => allTaken || untaken(candidates[i]));
       const sample = order.slice(0, sampleSize).map((i) => candidates[i]);
       const watched = [this.name + rosterSuffix, this.name + turnSuffix, ...sample];
       const [roster, turn, ...states] = await this.joinReads(watched);

@@ -139,7 +139,8 @@ class Pool:
         candidates: list[str] = []  # for the sample
         foreign: set[str] = set()
         for attempt in range(_GUESSES):
-            candidates = shared.untaken(candidates)
+            # A name that the client has won in another pool is never listed, so only a sample can find it foreign.
+            candidates = shared.untaken(candidates) or candidates
             sample = self._engine.rng.sample(candidates, min(len(candidates), _SAMPLE_SIZE))
             roster, turn, *states = await self._join_reads([self._name + _ROSTER, self._name + _TURN, *sample])
             known = {name: state for name, state in zip(sample, states, strict=True) if state}

@@ -100,7 +100,9 @@ final class LockAny {
         List<String> candidates = List.of(); // for the sample
         Set<String> foreign = new HashSet<>();
         for (int attempt = 0; attempt < GUESSES && !limit.passed(); attempt++) {
-            List<String> sample = sampleOf(shared.untaken(candidates));
+            List<String> untaken = shared.untaken(candidates);
+            // A name that the client has won in another pool is never listed, so only a sample can find it foreign.
+            List<String> sample = sampleOf(untaken.isEmpty() ? candidates : untaken);
             List<String> watched = Stream.concat(sample.stream(), Stream.of(pool.turn(), pool.roster())).toList();
             List<Optional<LockInfo>> states = joinReads(watched);
             List<String> offRoster = unlisted(states.getLast());
