@@ -32,7 +32,8 @@ type page interface {
 	// needs reports whether the shard may have rows for the page.
 	needs(s *route.Shard) bool
 	// quota returns the number of rows to request from s, which is one of the given number of shards.
-	quota(s *route.Shard, shards int) int
+	// leaderless tells whether any of those shards has no reachable leader.
+	quota(s *route.Shard, shards int, leaderless bool) int
 	request(q *nodev1.Request, quota int)
 	add(from shard.ID, resp *nodev1.Response)
 	// endRound is called when every queried shard has responded. Its argument lists all shards, queried or
@@ -81,7 +82,7 @@ func startListing(cl *call, p page, size int) *lockv1.Failure {
 		return route.NoMap()
 	}
 	l := &listing{env: cl.env, call: cl, page: p, pending: map[*route.Shard]*listingPart{}, inFlight: map[uint64]int{}}
-	rows, _ := l.quotas(l.shards())
+	_, rows := l.quotas(l.shards())
 	l.rowBudget = min(rows, maxRowsInFlight)
 	var f *lockv1.Failure
 	l.rows, f = cl.pools.listingRows.take(cl.account, l.rowBudget+2*size)
@@ -134,13 +135,15 @@ func (l *listing) shards() []*route.Shard {
 	return l.routes.Shards // the map shows no owner of the prefix, so it is stale; query every shard
 }
 
-// quotas returns the sum and the maximum of the rows that a round requests from the shards.
-func (l *listing) quotas(shards []*route.Shard) (sum, largest int) {
-	for _, s := range shards {
-		quota := l.page.quota(s, len(shards))
-		sum, largest = sum+quota, max(largest, quota)
+// quotas returns the number of rows that a round requests from each of the shards, and their sum.
+func (l *listing) quotas(shards []*route.Shard) (quotas []int, sum int) {
+	leaderless := slices.ContainsFunc(shards, func(s *route.Shard) bool { return s.Leader() == nil })
+	quotas = make([]int, len(shards))
+	for i, s := range shards {
+		quotas[i] = l.page.quota(s, len(shards), leaderless)
+		sum += quotas[i]
 	}
-	return sum, largest
+	return quotas, sum
 }
 
 // Reroute starts a round with the current map.
@@ -150,15 +153,16 @@ func (l *listing) Reroute() {
 	}
 	shards := l.shards()
 	l.maxPerNode = len(shards)
-	if rows, largest := l.quotas(shards); rows > l.rowBudget {
+	quotas, rows := l.quotas(shards)
+	if rows > l.rowBudget {
 		// Divide the row budget among the nodes, so that an unresponsive node cannot use all of it.
-		l.maxPerNode = max(l.rowBudget/largest/max(len(l.routes.Nodes), 1), 1)
+		l.maxPerNode = max(l.rowBudget/slices.Max(quotas)/max(len(l.routes.Nodes), 1), 1)
 	}
 	l.parts = nil
-	for _, s := range shards {
+	for i, s := range shards {
 		p := &listingPart{listing: l, to: s}
 		p.Owner, p.Msg.Account = p, l.call.account
-		l.page.request(&p.Msg, l.page.quota(s, len(shards)))
+		l.page.request(&p.Msg, quotas[i])
 		l.pending[s], l.queued = p, append(l.queued, p)
 		l.parts = append(l.parts, p)
 	}

@@ -39,7 +39,7 @@ func countListing(t *testing.T, weights []uint64, locks int) (cost listingCost) 
 		for result := pageShort; result != pageComplete; result = p.endRound(shards) {
 			for i, s := range shards {
 				start, _ := slices.BinarySearch(names[i], p.after+"\x00")
-				end := min(start+p.quota(s, len(shards)), len(names[i]))
+				end := min(start+p.quota(s, len(shards), false), len(names[i]))
 				list := &nodev1.ListResult{More: end < len(names[i]), Owns: placement.EncodeSelectors(s.Owns)}
 				for _, name := range names[i][start:end] {
 					list.Locks = append(list.Locks, &lockv1.DescribeResponse{Name: name})

@@ -112,10 +112,11 @@ func (p *lockPage) needs(s *route.Shard) bool {
 
 // quota relies on names hashing evenly. The rows that a shard is expected to contribute, plus four standard deviations,
 // almost always fill the page in one round. Surplus rows are dropped, and the next page fetches them again.
-func (p *lockPage) quota(s *route.Shard, shards int) int {
+// If a shard is leaderless, the other shards may have to fill the page, and a partial page gets no second round.
+func (p *lockPage) quota(s *route.Shard, shards int, leaderless bool) int {
 	// The hash ranges of different prefixes overlap, so only this limit keeps the sum of the quotas near two pages.
 	rows := 2*p.size/shards + 8
-	if expected := float64(p.size) * p.hashShare(s); expected > 0 {
+	if expected := float64(p.size) * p.hashShare(s); expected > 0 && !leaderless {
 		rows = min(rows, int(expected+4*math.Sqrt(expected))+4)
 	}
 	return min(rows<<(2*p.refills), p.size)
@@ -222,7 +223,7 @@ type sessionPage struct {
 func (p *sessionPage) needs(*route.Shard) bool { return true }
 
 // quota is a whole page, because every shard may have the same sessions.
-func (p *sessionPage) quota(*route.Shard, int) int { return p.size }
+func (p *sessionPage) quota(*route.Shard, int, bool) int { return p.size }
 
 func (p *sessionPage) request(q *nodev1.Request, quota int) {
 	list := &nodev1.ListRegistrations{Max: uint32(quota), ClientPrefix: p.prefix, SessionId: p.session}

@@ -49,7 +49,7 @@ type rankedPage struct {
 }
 
 // quota is a whole page, because one shard may have all of the first locks.
-func (p *rankedPage) quota(*route.Shard, int) int { return p.size }
+func (p *rankedPage) quota(*route.Shard, int, bool) int { return p.size }
 
 func (p *rankedPage) request(q *nodev1.Request, quota int) {
 	p.lockPage.request(q, quota)

@@ -87,6 +87,28 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 	}
 }
 
+func TestListFillsPageWithoutUnreachableShard(t *testing.T) {
+	w := newSim(1, 2, 2)
+	w.boot()
+	a := w.open(1)
+	for i := range 3 * MaxPageSize {
+		a.acquire(fmt.Sprintf("n%06d", i), 0)
+		w.settle()
+	}
+	w.core.routes.Shard(1).Owns = []shard.Selector{{HashLast: math.MaxUint64 / 2}}
+	w.core.routes.Shard(2).Owns = []shard.Selector{{HashFirst: math.MaxUint64/2 + 1, HashLast: math.MaxUint64}}
+	w.down(w.nodes[1])
+	w.begin(1, Call{Request: &lockv1.ListRequest{PageSize: new(uint32(MaxPageSize))}})
+	w.run(listingGrace + time.Second)
+	if len(w.results[1]) != 1 {
+		t.Fatalf("got %d responses", len(w.results[1]))
+	}
+	page, _ := w.results[1][0].Response.(*lockv1.ListResponse)
+	if len(page.GetLocks()) != MaxPageSize || !slices.Equal(page.GetUnreachableShards(), []uint32{2}) {
+		t.Errorf("got %d rows and the unreachable shards %v", len(page.GetLocks()), page.GetUnreachableShards())
+	}
+}
+
 func TestListFillsPagesFromSmallQuotas(t *testing.T) {
 	for _, skewed := range []bool{false, true} {
 		w := newSim(1, 32, 3)
@@ -303,7 +325,7 @@ func TestRankedPageIsBounded(t *testing.T) {
 		p := &rankedPage{lockPage: newLockPage("", "", size), order: order}
 		for i := range shards {
 			n, l := (i*37+50)%shards, new(nodev1.ListResult)
-			for k := range p.quota(nil, shards) {
+			for k := range p.quota(nil, shards, false) {
 				l.Locks = append(l.Locks, &lockv1.DescribeResponse{
 					Name: fmt.Sprint(n, "/", k), Waiters: uint64(n),
 					Holders: []*lockv1.Holder{{GrantedUnixMs: int64(n)}},
