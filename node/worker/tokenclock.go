@@ -71,10 +71,12 @@ func (p *proposer) majorityClock(voters []uint64) int64 {
 
 // raiseToken returns the command with which the next entry must begin, or false if the counter is close to the clock.
 //
-// A new shard has a single voter and no names. That voter's clock must not set the counter, which the shard keeps.
+// A new shard has a single voter and no names. That voter's clock must not set the counter, which the shard keeps. An
+// assignment without names changes nothing about that: a promotion gives one to a new shard of the lost region.
 func (p *proposer) raiseToken() (shard.Command, bool) {
 	c, conf := shard.Command{Kind: shard.KindRaiseToken}, p.group.Log.Conf
-	if !p.enabled(&c) || len(p.m.Selectors()) == 0 && len(conf.Voters) == 1 && p.assign == nil {
+	hasNames := len(p.m.Selectors()) > 0 || p.assign != nil && len(p.assign.Owns) > 0
+	if !p.enabled(&c) || !hasNames && len(conf.Voters) == 1 {
 		return c, false
 	}
 	now := min(p.majorityClock(conf.Voters), p.majorityClock(conf.VotersOutgoing))
