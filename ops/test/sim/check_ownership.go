@@ -107,8 +107,7 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	disaster := oc.w.faults.disaster != nil
 	for _, p := range oc.all {
 		// A shard without a quorum serves nothing. One that has just restarted is compared when it applies an entry.
-		if p == o || disaster && (oc.w.leader(p.id) == nil ||
-			oc.w.leader(p.id).loopOf(p.id).w.Machine(p.id).Generation() > p.generation+shard.RecoveryJump/2) {
+		if p == o || disaster && (oc.w.leader(p.id) == nil || oc.awaitsRecovery(p.id)) {
 			continue
 		}
 		for _, a := range o.serves {
@@ -120,6 +119,11 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	if !disaster {
 		oc.checkOwned()
 	}
+}
+
+// awaitsRecovery reports whether a shard's leader, which must exist, has a recovered state that observe has not seen.
+func (oc *ownershipChecker) awaitsRecovery(id shard.ID) bool {
+	return oc.w.leader(id).loopOf(id).w.Machine(id).Generation() > oc.get(id).generation+shard.RecoveryJump/2
 }
 
 // checkOwned checks that every name has an owner.

@@ -265,6 +265,8 @@ func (d *disaster) pending() string {
 			return fmt.Sprintf("shard %d has no leader", s.Id)
 		case d.destroyedQuorum(s): // a leader that has just resumed from a pause has not noticed yet
 			return fmt.Sprintf("shard %d has no quorum", s.Id)
+		case s.Id != 0 && w.ownership.awaitsRecovery(shard.ID(s.Id)):
+			return fmt.Sprintf("the recovered shard %d has not finished its first step", s.Id)
 		}
 	}
 	return ""
