@@ -110,7 +110,11 @@ suite() {
 
 	# The suites that `make qualify` adds at idle priority.
 	scenarios) system_test sim -skip "^TestScale|$(pattern TestSeeds TestRegressionSeeds "${smoke_scenarios[@]}")" ;;
-	scale) system_test sim -run '^TestScale' ;;
+	scale)
+		system_test sim -run '^TestScale'
+		unit_test -run "$(pattern TestListingCost)" ./shard -args -long
+		require_run TestListingCost
+		;;
 	seeds) SEEDS=1000 FIRST=0 JOBS=2 ops/test/sim/seeds.sh -all ;; # each job checks the coverage of its own seeds
 	failed-seeds) named_tests TestRegressionSeeds ;;
 	mutants) named_tests TestMutants -parallel 2 ;;
