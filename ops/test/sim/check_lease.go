@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -74,6 +75,16 @@ func (w *World) checkNotEnded(session string, h heldToken, endedBy, sent Time) {
 	if endedBy != 0 && endedBy <= sent && !w.rolledBack(h.name) {
 		w.violate("P7", fmt.Sprintf("a KeepAlive of %s renewed %s (token %d), which had ended before it was sent",
 			session, h.name, h.token))
+	}
+}
+
+// checkSessionEnded verifies that only a close or a revocation bars an SDK's session from a shard. After an expiry, and
+// after the end of an idle registration, the session registers again.
+func (s *Session) checkSessionEnded(call *lockv1.Call, r *lockv1.Reply) {
+	f := r.GetFailure()
+	if call.GetAcquire() != nil && reason.Of(f) == reason.SessionEnded && f.Detail.Actor == "" && s.closeCall == 0 {
+		s.w.violate("liveness", fmt.Sprintf("%s was neither closed nor revoked, but its acquire failed: %s",
+			s.Name, f.Message))
 	}
 }
 

@@ -264,6 +264,7 @@ func (st *clientStream) received(_ *conn, body any) {
 			delete(st.calls, r.Id)
 		}
 		s.trackReply(call, r)
+		s.checkSessionEnded(call, r)
 		s.w.coverReply(r)
 		if opened := r.GetOpen(); opened != nil {
 			id, _ := s.w.codec.Verify(opened.SessionId)
