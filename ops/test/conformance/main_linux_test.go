@@ -76,7 +76,7 @@ mvn --batch-mode --quiet -f java/client dependency:unpack-dependencies -Dinclude
 mvn --batch-mode --quiet -f java/client dependency:build-classpath -Dexcluded.scope=system \
 	-Dmdep.outputFile="$STAGE/java/libraries"
 javac -encoding UTF-8 -cp "$(cat "$STAGE/java/libraries")" -d "$STAGE/java" -sourcepath java/client/src/main/java \
-	java/client/src/test/java/conformance/*.java
+	java/client/src/test/java/conformance/*.java java/client/src/main/java/io/github/mortiselock/testing/*.java
 cd "$STAGE/java"
 jar xf "$(tr : '\n' < libraries | grep /org/postgresql/)" org
 `

@@ -167,7 +167,7 @@ func TestReservationCommands(t *testing.T) {
 		{`run --claim $H --shared -- true`, "2", "exclusive"},
 		{`run --end-reservation job -- true`, "2", "requires --claim"},
 		{`run --claim $H -- mortise lock run --try --claim $H -- true`, "75", "is held"},
-		{`run --claim $H -- mortise lock unreserve --timeout 5s $H`, "75", "not reentrant"},
+		{`run --claim $H -- mortise lock unreserve --timeout 5s $H`, "2", "not reentrant"},
 		{`run --claim $H --end-reservation -- false`, "1", ""},
 		{`extend --for 100h $H`, "0", ""},
 		{`show -o json job | grep -E 'remaining_ms": "?3[56][0-9]{7}'`, "0", ""},
