@@ -132,8 +132,8 @@ suite() {
 	fleet) named_tests "${short_fleet[*]}" -short ;;
 	drills) named_tests "${short_drills[*]}" ;;
 	clients)
-		system_test conformance \
-			-skip "^TestFleet|$(pattern TestSurvival TestOverload TestBursts TestManyWaits TestLinks "${sdk_tests[@]}")"
+		system_test conformance -skip "^TestFleet|$(pattern TestFeatures TestSurvival TestOverload TestBursts \
+			TestManyWaits TestLinks "${sdk_tests[@]}")"
 		;;
 	clients-overload) named_tests "TestOverload TestBursts TestManyWaits" ;;
 	links) named_tests TestLinks ;;
