@@ -17,6 +17,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
@@ -26,6 +27,7 @@ import (
 // full TTL, and a minimum hold does not run while its shard is down.
 type era struct {
 	Name     string
+	Version  uint32            // the cluster version, which is 0 in the archive of version 1
 	Sessions map[string]string // by client name
 	Tokens   map[string]uint64 // the last fencing token of each lock, by its name without the prefix
 }
@@ -59,7 +61,8 @@ func (c *testCluster) addEra(name string) { c.addEraLedBy(name, nil) }
 func (c *testCluster) addEraLedBy(name string, leader *cluster.Server) {
 	c.T.Helper()
 	started := time.Now()
-	e := &era{Name: name, Sessions: map[string]string{}, Tokens: map[string]uint64{}}
+	e := &era{Name: name, Version: placement.VersionOf(c.latestMap()),
+		Sessions: map[string]string{}, Tokens: map[string]uint64{}}
 	c.past.Eras = append(c.past.Eras, e)
 	c.admin("shard balance pause --reason %s --yes", name) // the balancer would move the leaders back
 	if leader != nil {
@@ -67,6 +70,10 @@ func (c *testCluster) addEraLedBy(name string, leader *cluster.Server) {
 	}
 	c.changeSettings(e)
 	c.takeLocks(e)
+	if e.Version >= 2 {
+		c.addTeam(e)
+		c.takeOver(e)
+	}
 	c.admin("pin set %s us --fallback eu --yes --wait %v", e.lock("us/"), patience)
 	c.reshard(e)
 	if leader != nil && c.Leaders()[0] != leader {

@@ -138,6 +138,9 @@ func (c *testCluster) checkLocks(e *era) {
 		case reservedLock:
 			ok = len(l.Holders) == 0 && reserved &&
 				l.Reservation.Handle == lockv1.FormatHandle(l.Name, token, reservationKey)
+		case takenLock:
+			ok = len(l.Holders) == 0 && reserved &&
+				l.Reservation.Handle == lockv1.FormatHandle(l.Name, token, reservationKey+1)
 		case claimedLock:
 			ok = held(1) && reserved
 		case pinnedLock:

@@ -93,13 +93,17 @@ func (c *testCluster) checkPast() {
 			c.must(c.checkSettings(e, s))
 		}
 		c.checkLocks(e)
+		if e.Version >= 2 {
+			c.checkVersion2(e)
+		}
 	}
 }
 
 // lasting returns the parts of a map that neither a restart nor the balancer changes. The balancer merges a shard only
 // after one leader of the meta shard has found it idle for ten minutes.
 func lasting(m *placementv1.Map) *placementv1.Map {
-	out := &placementv1.Map{ClusterId: m.ClusterId, Pins: m.Pins, Settings: m.Settings}
+	out := &placementv1.Map{ClusterId: m.ClusterId, Pins: m.Pins, Settings: m.Settings,
+		Teams: m.Teams, Changes: m.Changes}
 	identify := func(nodes []*placementv1.Node) (ids []*placementv1.Node) {
 		for _, n := range nodes {
 			ids = append(ids, &placementv1.Node{Id: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone, State: n.State})
