@@ -285,7 +285,9 @@ class FenceTest extends ServerTest {
     @Test
     void replayedCheckRejectsAStaleHolder() throws Exception {
         open(Dialect.MYSQL, "replayed");
-        String url = System.getenv("TEST_JDBC_MYSQL").replaceFirst(":\\w+:", ":mariadb:sequential:");
+        String server = System.getenv("TEST_JDBC_MYSQL");
+        String tls = server.startsWith("jdbc:mysql:") ? "&sslMode=trust" : ""; // MySQL signs its own certificate
+        String url = server.replaceFirst(":\\w+:", ":mariadb:sequential:") + tls;
         Grant grant = client.lock("fence/replayed");
         try (Connection paused = DriverManager.getConnection(url + "&transactionReplay=true");
                 Connection next = source.getConnection()) {
