@@ -286,7 +286,7 @@ class FenceTest extends ServerTest {
     void replayedCheckRejectsAStaleHolder() throws Exception {
         open(Dialect.MYSQL, "replayed");
         String server = System.getenv("TEST_JDBC_MYSQL");
-        String tls = server.startsWith("jdbc:mysql:") ? "&sslMode=trust" : ""; // MySQL signs its own certificate
+        String tls = server.startsWith("jdbc:mysql:") ? "&sslMode=trust" : ""; // MySQL's certificate is self-signed
         String url = server.replaceFirst(":\\w+:", ":mariadb:sequential:") + tls;
         Grant grant = client.lock("fence/replayed");
         try (Connection paused = DriverManager.getConnection(url + "&transactionReplay=true");
