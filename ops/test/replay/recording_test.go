@@ -39,7 +39,7 @@ type entry struct {
 // eachRecording runs a subtest for each recording.
 func eachRecording(t *testing.T, test func(*testing.T, recording)) {
 	files, _ := filepath.Glob("testdata/data-*.gob.gz")      // fails only for a malformed pattern
-	if len(files) <= max(1, placement.MaxClusterVersion-1) { // version 1 has two
+	if len(files) <= max(2, placement.MaxClusterVersion-1) { // version 1 has two
 		t.Fatalf("a recording is missing; testdata has %v", files)
 	}
 	for _, file := range files {

@@ -73,6 +73,7 @@ func (c *testCluster) addEraLedBy(name string, leader *cluster.Server) {
 	if e.Version >= 2 {
 		c.addTeam(e)
 		c.takeOver(e)
+		c.holdWithNonce(e)
 	}
 	c.admin("pin set %s us --fallback eu --yes --wait %v", e.lock("us/"), patience)
 	c.reshard(e)
