@@ -45,6 +45,8 @@ const (
 	rosterSuffix, turnSuffix = "-busy", "-turn"
 	// guesses is how often a caller follows the roster, before it assumes that unlisted names are in use.
 	guesses = 16
+	// blindGuesses is the number of a caller's first guesses that can omit the roster.
+	blindGuesses = 2
 	// sampleSize is the number of unlisted names that a guess describes, if an earlier guess has failed.
 	sampleSize = 32
 	// listingDelay is the age from which an unlisted hold is assumed to be that of another program.
@@ -163,10 +165,10 @@ func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
 		sample := shared.preferUntaken(prefix, candidates)
 		rand.Shuffle(len(sample), func(i, j int) { sample[i], sample[j] = sample[j], sample[i] })
 		sample = sample[:min(len(sample), sampleSize)]
-		states := shared.describe(ctx, p.c, append([]string{p.name + rosterSuffix, p.name + turnSuffix}, sample...))
+		turn, states, unlisted := p.readForGuess(ctx, attempt, sample)
 		var free, found []string
 		known := map[string]bool{}
-		for i, state := range states[2:] {
+		for i, state := range states {
 			known[sample[i]] = state.Name != ""
 			if known[sample[i]] && !inUse(state) {
 				free = append(free, sample[i])
@@ -175,17 +177,16 @@ func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
 				found = append(found, sample[i])
 			}
 		}
-		unlisted := p.unlisted(states[0])
 		for _, name := range shared.learnForeign(prefix, found, unlisted) {
 			foreign[name] = true
 		}
 		unlisted = slices.DeleteFunc(unlisted, func(name string) bool { return foreign[name] })
 		// A guess must not pass the earlier callers that have found no name.
-		if len(states[1].Holders) > 0 || len(foreign) > 0 && len(unlisted)+len(free) == 0 {
+		if len(turn.Holders) > 0 || len(foreign) > 0 && len(unlisted)+len(free) == 0 {
 			break
 		}
 		candidates = nil
-		if states[1].Name != "" { // otherwise the reads of a sample would probably fail too
+		if turn.Name != "" { // otherwise the reads of a sample would probably fail too
 			candidates = slices.Clone(unlisted)
 		}
 		// Callers that arrive together have consecutive tokens, and so choose different names.
@@ -202,6 +203,22 @@ func (p *namePool) guess(ctx context.Context, token uint64) (*Grant, error) {
 		}
 	}
 	return nil, nil
+}
+
+// readForGuess describes the turn, the sample and, if the guess needs it, the roster.
+func (p *namePool) readForGuess(ctx context.Context, attempt uint64, sample []string) (
+	turn LockInfo, sampled []LockInfo, unlisted []string,
+) {
+	shared, prefix := &p.c.guesses, namespacePrefix(p.c.ns)
+	watched := append([]string{p.name + rosterSuffix, p.name + turnSuffix}, sample...)
+	if attempt < blindGuesses && !shared.needsRoster(prefix, p.name) {
+		states := shared.describe(ctx, p.c, watched[1:])
+		return states[0], states[1:], slices.Clone(p.names)
+	}
+	states := shared.describe(ctx, p.c, watched)
+	unlisted = p.unlisted(states[0])
+	shared.learnRoster(prefix, p.name, p.names, unlisted)
+	return states[1], states[2:], unlisted
 }
 
 // tryTaken tries a name that the caller has taken. It gives the name back when the try fails or its grant ends.

@@ -16,10 +16,17 @@ type guessState struct {
 	// foreign has the foreign names that samples have found. It is void from foreignUntil.
 	foreign      map[string]bool
 	foreignUntil time.Time
+	// ownPool is the pool whose roster has listed only the client's own names. It is void from ownUntil.
+	ownPool  string
+	ownUntil time.Time
 }
 
-// foreignMemory is the longest time for which a client's guesses avoid a name that another guess has found foreign.
-const foreignMemory = time.Second
+const (
+	// guessMemory is the longest time for which a client's guesses rely on what another guess has found.
+	guessMemory = time.Second
+	// shortRoster is the number of entries up to which a roster is always read.
+	shortRoster = 32
+)
 
 type sharedRead struct {
 	done  chan struct{}
@@ -73,7 +80,7 @@ func (s *guessState) learnForeign(prefix string, found, names []string) (foreign
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if now := time.Now(); !now.Before(s.foreignUntil) {
-		s.foreign, s.foreignUntil = map[string]bool{}, now.Add(foreignMemory)
+		s.foreign, s.foreignUntil = map[string]bool{}, now.Add(guessMemory)
 	}
 	for _, name := range found {
 		s.foreign[prefix+name] = true
@@ -84,6 +91,31 @@ func (s *guessState) learnForeign(prefix string, found, names []string) (foreign
 		}
 	}
 	return foreign
+}
+
+// learnRoster records whether later guesses need the roster of a pool, from the names that the roster has not listed.
+func (s *guessState) learnRoster(prefix, pool string, names, unlisted []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	untaken := func(names []string) (n int) {
+		for _, name := range names {
+			if !s.taken[prefix+name] {
+				n++
+			}
+		}
+		return n
+	}
+	if len(names)-len(unlisted) > shortRoster && untaken(unlisted) == untaken(names) {
+		s.ownPool, s.ownUntil = prefix+pool, time.Now().Add(guessMemory)
+	} else if s.ownPool == prefix+pool {
+		s.ownPool = ""
+	}
+}
+
+func (s *guessState) needsRoster(prefix, pool string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ownPool != prefix+pool || !time.Now().Before(s.ownUntil)
 }
 
 // preferUntaken removes the taken names from names, unless no name would remain. A name that the client has won in

@@ -91,6 +91,7 @@ var contract = []scenario{
 	{"lock-any grants each free name once, and then waits", strictOnly(lockAnyFillsPool)},
 	{"lock-any serves 20 callers in parallel, also beside reserved names", strictOnly(lockAnyRoundTrips)},
 	{"lock-any shares its reads among the callers of a client", strictOnly(lockAnySharesReads)},
+	{"lock-any rarely reads a long roster of its client's own names", strictOnly(lockAnyOmitsOwnRoster)},
 	{"lock-any remembers reserved names for the next callers of a client", strictOnly(lockAnyRemembersForeignNames)},
 	{"lock-any stops guessing at a name that its client holds in another pool", strictOnly(lockAnyInOverlappingPools)},
 	{"lock-any serves callers in arrival order, together with another language", strictOnly(lockAnyKeepsOrder)},

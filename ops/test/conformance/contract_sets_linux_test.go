@@ -194,6 +194,32 @@ func lockAnySharesReads(t *trial) {
 	t.require(reads < callers && acquires <= 3*callers+callers/10, "got %d reads and %d acquires", reads, acquires)
 }
 
+// lockAnyOmitsOwnRoster starts its callers one after another, so that they cannot join each other's reads. Each reads
+// the turn, but the client reads a long roster only once a second. The last callers must find the only names that
+// remain after another client has filled most of the pool.
+func lockAnyOmitsOwnRoster(t *trial) {
+	const first, counted, last = 40, 60, 3
+	own, names := cluster.Start(t.test, 1), t.set(2*(first+counted))
+	open := request{Endpoint: t.endpoint(t.driver.sdk.addresses(own.Servers[0])[0])}
+	c, other, lockAny := t.open(open), t.open(open), request{Op: opLockAny, Names: names}
+	oneByOne := func(callers int) {
+		for range callers {
+			c.start(lockAny).succeeds()
+		}
+	}
+	oneByOne(first)
+	pause(settleTime) // the roster lists these callers
+	before, start := t.countCalls(own, "Describe"), time.Now()
+	oneByOne(counted)
+	limit := counted + counted/4 + int(time.Since(start)/time.Second)
+	reads := t.countCalls(own, "Describe") - before
+	t.test.Logf("%d callers made %d reads, of at most %d", counted, reads, limit)
+	t.require(reads <= limit, "got %d reads, want at most %d", reads, limit)
+
+	awaitAll(other.startAll(len(names)-first-counted-last, func(int) request { return lockAny }))
+	oneByOne(last)
+}
+
 // lockAnyRemembersForeignNames starts its callers one after another, so that they cannot join each other's reads. One
 // sample covers the pool, and the client remembers its result for a second.
 func lockAnyRemembersForeignNames(t *trial) {

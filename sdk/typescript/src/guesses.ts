@@ -3,8 +3,10 @@
 import { now } from "./clock.js";
 import type { LockInfo } from "./reads.js";
 
-/** The longest time for which guesses avoid a name that another guess has found foreign. */
-const foreignMemoryMs = 1000;
+/** The longest time for which guesses rely on what another guess has found. */
+const memoryMs = 1000;
+/** The number of entries up to which a roster is always read. */
+const shortRoster = 32;
 
 /** Keeps callers that arrive together from repeating each other's reads, and from choosing the same name. */
 export class Guesses {
@@ -14,12 +16,28 @@ export class Guesses {
   readonly taken = new Set<string>();
   private readonly foreign = new Set<string>();
   private foreignUntil = -Infinity;
+  /** The pool whose roster has listed only the client's own names. */
+  private own?: { pool: string; until: number };
+
+  /** Records whether later guesses need the roster of a pool, from the names that the roster has not listed. */
+  learnRoster(pool: string, names: string[], unlisted: string[]): void {
+    const untaken = (list: string[]): number => list.filter((name) => !this.taken.has(name)).length;
+    if (names.length - unlisted.length > shortRoster && untaken(unlisted) === untaken(names)) {
+      this.own = { pool, until: now() + memoryMs };
+    } else if (this.own?.pool === pool) {
+      this.own = undefined;
+    }
+  }
+
+  needsRoster(pool: string): boolean {
+    return this.own?.pool !== pool || now() >= this.own.until;
+  }
 
   /** Records the names that a sample has found foreign, and returns the known foreign names among `names`. */
   learnForeign(found: string[], names: string[]): string[] {
     if (now() >= this.foreignUntil) {
       this.foreign.clear();
-      this.foreignUntil = now() + foreignMemoryMs;
+      this.foreignUntil = now() + memoryMs;
     }
     for (const name of found) this.foreign.add(name);
     return names.filter((name) => this.foreign.has(name));

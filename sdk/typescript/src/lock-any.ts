@@ -19,6 +19,8 @@ const rosterSuffix = "-busy";
 const turnSuffix = "-turn";
 /** How often a caller follows the roster, before it assumes that unlisted names are in use. */
 const guesses = 16;
+/** The number of a caller's first guesses that can omit the roster. */
+const blindGuesses = 2;
 /** The number of unlisted names that a guess describes, if an earlier guess has failed. */
 const sampleSize = 32;
 /** The age from which an unlisted hold is assumed to be that of another program. */
@@ -123,11 +125,9 @@ export class Pool {
       const allTaken = !candidates.some(untaken);
       const order = shuffled(candidates.length, (i) => allTaken || untaken(candidates[i]));
       const sample = order.slice(0, sampleSize).map((i) => candidates[i]);
-      const watched = [this.name + rosterSuffix, this.name + turnSuffix, ...sample];
-      const [roster, turn, ...states] = await this.joinReads(watched);
+      const [[turn, ...states], offRoster] = await this.readForGuess(attempt, sample);
       const known = new Set(sample.filter((_, i) => states[i]));
       const found = sample.filter((_, i) => states[i] && isForeign(states[i]));
-      const offRoster = this.unlisted(roster);
       for (const name of this.locker.guesses.learnForeign(found, offRoster)) foreign.add(name);
       const unlisted = offRoster.filter((name) => !foreign.has(name));
       let free = sample.filter((_, i) => states[i] && isFree(states[i]));
@@ -149,6 +149,17 @@ export class Pool {
       }
     }
     return undefined;
+  }
+
+  /** Returns the states of the turn and the sample, and the unlisted names. */
+  private async readForGuess(attempt: number, sample: string[]): Promise<[(LockInfo | undefined)[], string[]]> {
+    const shared = this.locker.guesses;
+    const watched = [this.name + turnSuffix, ...sample];
+    if (attempt < blindGuesses && !shared.needsRoster(this.name)) return [await this.joinReads(watched), this.names];
+    const [roster, ...states] = await this.joinReads([this.name + rosterSuffix, ...watched]);
+    const unlisted = this.unlisted(roster);
+    shared.learnRoster(this.name, this.names, unlisted);
+    return [states, unlisted];
   }
 
   /** Describes locks at once, and joins the reads that are in flight. A state can thus be older than the call. */

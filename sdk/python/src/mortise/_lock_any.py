@@ -18,6 +18,7 @@ from ._options import MAX_NAME_BYTES, LockOptions, lock_names
 _MAX_NAMES = 1000  # a Describe lists no more holders
 _ROSTER, _TURN = "-busy", "-turn"
 _GUESSES = 16  # how often a caller follows the roster, before it assumes that unlisted names are in use
+_BLIND_GUESSES = 2  # the number of a caller's first guesses that can omit the roster
 _SAMPLE_SIZE = 32  # the number of unlisted names that a guess describes, if an earlier guess has failed
 _LISTING_DELAY = 1  # the age from which an unlisted hold is assumed to be that of another program
 _PROBE_LIMIT = 1  # how long a shard that does not answer can keep a caller from the names of other shards
@@ -142,9 +143,9 @@ class Pool:
             # A name that the client has won in another pool is never listed, so only a sample can find it foreign.
             candidates = shared.untaken(candidates) or candidates
             sample = self._engine.rng.sample(candidates, min(len(candidates), _SAMPLE_SIZE))
-            roster, turn, *states = await self._join_reads([self._name + _ROSTER, self._name + _TURN, *sample])
+            (turn, *states), unlisted = await self._read_for_guess(attempt, sample)
             known = {name: state for name, state in zip(sample, states, strict=True) if state}
-            unlisted, found = self._unlisted(roster), (name for name, state in known.items() if _is_foreign(state))
+            found = (name for name, state in known.items() if _is_foreign(state))
             foreign |= shared.learn_foreign(self._engine.scheduler.now, found, unlisted)
             unlisted = [name for name in unlisted if name not in foreign]
             free = [name for name, state in known.items() if not _in_use(state)]
@@ -161,6 +162,16 @@ class Pool:
                 if exceeds_holds(e):
                     raise
         return None
+
+    async def _read_for_guess(self, attempt: int, sample: list[str]) -> tuple[list[LockInfo | None], Sequence[str]]:
+        """Return the states of the turn and the sample, and the unlisted names."""
+        shared, scheduler, watched = self._engine.guesses, self._engine.scheduler, [self._name + _TURN, *sample]
+        if attempt < _BLIND_GUESSES and not shared.needs_roster(scheduler.now, self._name):
+            return await self._join_reads(watched), self._names
+        roster, *states = await self._join_reads([self._name + _ROSTER, *watched])
+        unlisted = self._unlisted(roster)
+        shared.learn_roster(scheduler.now, self._name, self._names, unlisted)
+        return states, unlisted
 
     async def _join_reads(self, names: Sequence[str]) -> list[LockInfo | None]:
         """Like _describe, but join the reads that are in flight. A state can thus be older than the call."""

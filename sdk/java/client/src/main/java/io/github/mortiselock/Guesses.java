@@ -15,8 +15,10 @@ import java.util.function.BiConsumer;
  * repeat each other's reads, nor choose the same name. It is thread-safe.
  */
 final class Guesses {
-    /** The longest time for which guesses avoid a name that another guess has found foreign. */
-    private static final long FOREIGN_MEMORY_NANOS = TimeUnit.SECONDS.toNanos(1);
+    /** The longest time for which guesses rely on what another guess has found. */
+    private static final long MEMORY_NANOS = TimeUnit.SECONDS.toNanos(1);
+    /** The number of entries up to which a roster is always read. */
+    private static final int SHORT_ROSTER = 32;
 
     /** The reads in flight. */
     private final Map<String, CompletableFuture<LockInfo>> reads = new ConcurrentHashMap<>();
@@ -24,6 +26,9 @@ final class Guesses {
     private final Set<String> taken = new HashSet<>();
     private final Set<String> foreign = new HashSet<>();
     private TimeLimit foreignUntil = TimeLimit.after(0);
+    /** The pool whose roster has listed only the client's own names. */
+    private String ownPool = "";
+    private TimeLimit ownUntil = TimeLimit.after(0);
 
     /**
      * Joins the read of a name, or starts a read with its own limit. The result is null after any error, and the caller
@@ -52,10 +57,25 @@ final class Guesses {
     synchronized List<String> learnForeign(List<String> found, List<String> names) {
         if (foreignUntil.passed()) {
             foreign.clear();
-            foreignUntil = TimeLimit.after(FOREIGN_MEMORY_NANOS);
+            foreignUntil = TimeLimit.after(MEMORY_NANOS);
         }
         foreign.addAll(found);
         return names.stream().filter(foreign::contains).toList();
+    }
+
+    /** Records whether later guesses need the roster of a pool, from the names that the roster has not listed. */
+    synchronized void learnRoster(Pool pool, List<String> unlisted) {
+        List<String> names = pool.names();
+        if (names.size() - unlisted.size() > SHORT_ROSTER && untaken(unlisted).size() == untaken(names).size()) {
+            ownPool = pool.semaphore();
+            ownUntil = TimeLimit.after(MEMORY_NANOS);
+        } else if (ownPool.equals(pool.semaphore())) {
+            ownPool = "";
+        }
+    }
+
+    synchronized boolean needsRoster(Pool pool) {
+        return !ownPool.equals(pool.semaphore()) || ownUntil.passed();
     }
 
     synchronized List<String> untaken(List<String> names) {

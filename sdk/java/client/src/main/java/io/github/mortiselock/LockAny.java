@@ -19,6 +19,8 @@ import java.util.stream.Stream;
 final class LockAny {
     /** How often a caller follows the roster, before it assumes that unlisted names are in use. */
     private static final int GUESSES = 16;
+    /** The number of a caller's first guesses that can omit the roster. */
+    private static final int BLIND_GUESSES = 2;
     /** The number of unlisted names that a guess describes, if an earlier guess has failed. */
     private static final int SAMPLE_SIZE = 32;
     /** The age from which an unlisted hold is assumed to be that of another program. */
@@ -103,9 +105,9 @@ final class LockAny {
             List<String> untaken = shared.untaken(candidates);
             // A name that the client has won in another pool is never listed, so only a sample can find it foreign.
             List<String> sample = sampleOf(untaken.isEmpty() ? candidates : untaken);
-            List<String> watched = Stream.concat(sample.stream(), Stream.of(pool.turn(), pool.roster())).toList();
-            List<Optional<LockInfo>> states = joinReads(watched);
-            List<String> offRoster = unlisted(states.getLast());
+            Reading reading = readForGuess(attempt, sample);
+            List<Optional<LockInfo>> states = reading.states();
+            List<String> offRoster = reading.unlisted();
             foreign.addAll(shared.learnForeign(select(sample, states, LockAny::isForeign), offRoster));
             List<String> unlisted = without(offRoster, foreign);
             List<String> free = select(sample, states, state -> !inUse(state));
@@ -133,6 +135,22 @@ final class LockAny {
             }
         }
         return Optional.empty();
+    }
+
+    /** The states of a sample and then of the turn, and the unlisted names. */
+    private record Reading(List<Optional<LockInfo>> states, List<String> unlisted) {}
+
+    private Reading readForGuess(int attempt, List<String> sample) throws InterruptedException {
+        List<String> watched = new ArrayList<>(sample);
+        watched.add(pool.turn());
+        if (attempt < BLIND_GUESSES && !client.guesses.needsRoster(pool)) {
+            return new Reading(joinReads(watched), pool.names());
+        }
+        watched.add(pool.roster());
+        List<Optional<LockInfo>> states = joinReads(watched);
+        List<String> unlisted = unlisted(states.getLast());
+        client.guesses.learnRoster(pool, unlisted);
+        return new Reading(states, unlisted);
     }
 
     private void giveBack() {
