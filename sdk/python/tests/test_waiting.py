@@ -99,6 +99,25 @@ def test_wait_for_a_bare_grant_of_the_caller_is_logged(w, owner, warnings):
     assert sum("not reentrant" in line for line in w.log) == warnings
 
 
+@pytest.mark.parametrize("options", [{"mode": "shared"}, {"mode": "counted", "limit": 200}])
+def test_compatible_acquire_visits_no_other_hold(w, options):
+    comparisons = []
+
+    class Owner:
+        __hash__ = None
+
+        def __eq__(self, other):
+            comparisons.append(other)
+            return self is other
+
+    tasks = [w.start(lambda engine: engine.acquire("a", options, Grant, Owner())) for _ in range(100)]
+    w.run_until(1)
+    tasks += [w.start(lambda engine: engine.acquire("a", options, Grant, Owner())) for _ in range(100)]
+    w.run_until(2)
+    assert all(task.result().hold.name == "a" for task in tasks)
+    assert len(comparisons) == 0
+
+
 @pytest.mark.parametrize("options", [{"max_suspend": 100}, {"max_hold": 1}, {}])
 def test_close_directly_after_a_pause_keeps_the_lock_delay(w, options):
     w.lock("a", lock_delay=4, **options)

@@ -16,7 +16,7 @@ from .call import Call
 from .failover import HEDGE_DELAY
 from .guesses import Guesses
 from .hold import Group, Hold, lease_end
-from .lease import FastLease, Lease, Leases
+from .lease import FastLease, Lease, Leases, count_permits
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
 from .transport import Json, Transport, is_transient
@@ -68,7 +68,8 @@ class _Wait:
     until: float  # the call ends then, whatever it is waiting for
     queues: bool  # it is not a try
     trace: Trace
-    nested: bool = False  # the caller may be waiting for a hold of its own
+    owner: object  # the calling thread or task, or None
+    tier: str
     busy: HeldError | None = None  # the latest such response
     tries: int = 0  # of a claim that found the lock busy
 
@@ -95,12 +96,12 @@ class _StaleGrantsError(UnavailableError):
     """An acquire has been repeated for as long as H7 allows."""
 
 
-def _conflicts(options: LockOptions, holds: list[Hold]) -> bool:
-    """Return whether the holds alone keep an acquire of their lock from being granted."""
+def _conflicts(options: LockOptions, held: dict[str, int]) -> bool:
+    """Return whether the permits that are held, by mode, keep an acquire of their lock from being granted."""
     mode = options.get("mode", "exclusive")
-    if any(mode == "exclusive" or hold.options.get("mode") != mode for hold in holds):
+    if any(mode == "exclusive" or other != mode for other in held):
         return True
-    taken = sum(hold.options.get("permits") or 1 for hold in holds)
+    taken = sum(held.values())
     return taken > 0 and taken + (options.get("permits") or 1) > (options.get("limit") or math.inf)
 
 
@@ -168,16 +169,21 @@ class Engine:
         task = self.scheduler.spawn(run(self.transport.soon(until) if self.closed else until))
         self._undoing[task], task.on_done = run, on_done
 
-    def check_nesting(self, name: str, options: LockOptions, owner: object) -> bool:
-        """Raise if an acquire is certain to wait for its own caller, and otherwise return whether it may."""
-        if owner is None or options.get("timeout") == 0:
-            return False
-        tier = options.get("tier", "strict")
-        holds = self.leases.holds_by_name.get(name, ())
-        own = [hold for hold in holds if hold.owner == owner and hold.request["tier"] == tier]
-        if _conflicts(options, [hold for hold in own if hold.scoped]):
+    def check_nesting(self, name: str, options: LockOptions, owner: object) -> None:
+        """Raise if an acquire is certain to wait for its own caller."""
+        # The totals come first, so that the many holders of a shared lock or semaphore do not each visit the others.
+        if options.get("timeout") == 0 or not _conflicts(options, self.leases.permits_by_name.get(name, {})):
+            return
+        enclosing: dict[str, int] = {}
+        for hold in self._holds_of_owner(owner, name, options.get("tier", "strict")):
+            if hold.scoped:
+                count_permits(enclosing, hold, 1)
+        if _conflicts(options, enclosing):
             raise InvalidError(f"locks are not reentrant, and an enclosing block of the caller holds {name!r}")
-        return bool(own)
+
+    def _holds_of_owner(self, owner: object, name: str, tier: str) -> list[Hold]:
+        holds = () if owner is None else self.leases.holds_by_name.get(name, ())
+        return [hold for hold in holds if hold.owner == owner and hold.request["tier"] == tier]
 
     async def acquire(
         self,
@@ -196,9 +202,9 @@ class Engine:
         if hook:
             trace = hook(AcquireInfo(name, options.get("mode", "exclusive"), options.get("tier", "strict"), queues))
         until = self.config.limit(started, options.get("timeout")) if until is None else until
-        wait = _Wait(until, queues, trace or NO_TRACE)
+        wait = _Wait(until, queues, trace or NO_TRACE, owner, options.get("tier", "strict"))
         try:
-            wait.nested = self.check_nesting(name, options, owner)
+            self.check_nesting(name, options, owner)
             acquired = await self._acquire_in_any_lease(name, options, wrap, wait)
         except MortiseError as e:
             busy = wait.busy if is_transient(e) else None
@@ -355,7 +361,7 @@ class Engine:
             acquire.end()
 
     def _note_busy(self, wait: _Wait, name: str, response: Json) -> HeldError:
-        if wait.nested and not wait.busy:
+        if wait.queues and not wait.busy and self._holds_of_owner(wait.owner, name, wait.tier):
             message = "lock %r is not reentrant, and the thread or task that waits for it has acquired it before"
             self.scheduler.log(logging.WARNING, message, name)
         holder = response["holder"]
