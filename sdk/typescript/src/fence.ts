@@ -334,6 +334,7 @@ const outerTransaction = "the connection has a transaction, which the commit wou
  * the lease that remains at the start. MySQL, unlike MariaDB, limits only SELECT statements.
  *
  * Rejects with StaleTokenError if a later holder has written, and with LostError if the grant ends before the commit.
+ * An error of `write` itself takes precedence while the connection still works.
  * The transaction is rolled back after any error. If `write` has ended it, the error is an InvalidError, and some
  * statements may have committed without the fence. If the connection fails before the commit while the grant is valid,
  * as after too long a pause, the error is a MortiseError whose `cause` is the original error.

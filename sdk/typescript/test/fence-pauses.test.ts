@@ -154,7 +154,8 @@ if (isMariaDB) {
     const file = new PassThrough();
     const sql = "LOAD DATA LOCAL INFILE 'rows' INTO TABLE typescript_thousand";
     const upload = () => Promise.all([db.query({ sql, infileStreamFactory: () => file }), succeed()]);
-    await assert.rejects(fencedTransaction(db, grant, upload, options), /no longer held|killed/);
+    // Either max_statement_time or net_read_timeout interrupts the upload.
+    await assert.rejects(fencedTransaction(db, grant, upload, options), /no longer held|killed|timeout reading/);
   };
   pauseTest("mysql", "an upload", inUpload, 5000); // MariaDB lets up to three timeouts pass
 }
