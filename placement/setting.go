@@ -26,6 +26,7 @@ const (
 	KindRevokedCertificate = placementv1.SettingKind_SETTING_KIND_REVOKED_CERTIFICATE
 	KindRevokedToken       = placementv1.SettingKind_SETTING_KIND_REVOKED_TOKEN
 	KindRevokedClaim       = placementv1.SettingKind_SETTING_KIND_REVOKED_CLAIM
+	KindLimit              = placementv1.SettingKind_SETTING_KIND_LIMIT
 )
 
 var kindNames = map[placementv1.SettingKind]string{

@@ -119,10 +119,10 @@ func setLimit(cl *call, r *lockv1.SetLimitRequest) *lockv1.Failure {
 	if f := cmp.Or(checkName(r.Name), checkText("reason", r.Reason, lockv1.MaxReasonBytes)); f != nil {
 		return f
 	}
-	if r.Limit == 0 || r.Limit > lockv1.MaxPermits {
-		return invalid("limit", fmt.Sprintf("must be 1 to %d (is %d)", lockv1.MaxPermits, r.Limit))
+	if r.GetLimit() == 0 || r.GetLimit() > lockv1.MaxPermits {
+		return invalid("limit", fmt.Sprintf("must be 1 to %d (is %d)", lockv1.MaxPermits, r.GetLimit()))
 	}
-	msg := &nodev1.Request{Op: &nodev1.Request_SetLimit{SetLimit: &nodev1.SetLimit{Name: r.Name, Limit: r.Limit}}}
+	msg := &nodev1.Request{Op: &nodev1.Request_SetLimit{SetLimit: &nodev1.SetLimit{Name: r.Name, Limit: *r.Limit}}}
 	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) { cl.respond(resp.GetSetLimit(), resp.Failure) })
 	return nil
 }

@@ -39,8 +39,11 @@ const (
 	NotHolder = "NOT_HOLDER"
 	// ModeConflict means that the lock is in use in an incompatible mode.
 	ModeConflict = "MODE_CONFLICT"
-	// LimitMismatch means that the semaphore is in use with a different limit.
+	// LimitMismatch means that the semaphore is in use with a different limit, or that the acquire needs more permits
+	// than the limit.
 	LimitMismatch = "LIMIT_MISMATCH"
+	// NoLimit means that a counted acquire has no limit, and no setting matches its name.
+	NoLimit = "NO_LIMIT"
 	// HoldEnded means that the retried acquire was granted, but its hold has since ended or predates a recovery.
 	HoldEnded = "HOLD_ENDED"
 	// Cancelled means that the acquire or call was cancelled.
@@ -118,6 +121,8 @@ const (
 	ShardStalled = "SHARD_STALLED"
 	// Frozen means that the lock is in a span that is being migrated.
 	Frozen = "FROZEN"
+	// LimitsPending means that a shard has yet to apply a change of the limits of counted locks.
+	LimitsPending = "LIMITS_PENDING"
 	// FastBackend means that the external store of a fast lock, such as a Redis primary, failed or did not respond.
 	// With ErrorDetail.retry_after_ms, the store was known to be down, and the request has had no effect.
 	FastBackend = "FAST_BACKEND"

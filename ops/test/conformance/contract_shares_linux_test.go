@@ -159,7 +159,7 @@ func shareAwaitsOtherCount(t *trial) {
 func shareIgnoresChangedLimit(t *trial) {
 	old := t.worker(request{Partitions: 4})
 	t.awaitShares(old)
-	change := &lockv1.SetLimitRequest{Name: t.name + "/members", Limit: 5, Reason: "test"}
+	change := &lockv1.SetLimitRequest{Name: t.name + "/members", Limit: new(uint32(5)), Reason: "test"}
 	_, err := t.locks.SetLimit(t.test.Context(), change)
 	t.require(err == nil, "set the limit: %v", err)
 	next := t.worker(request{Partitions: 6})

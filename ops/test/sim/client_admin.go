@@ -188,7 +188,7 @@ func (c *Client) setRandomLimit() {
 	n := c.w.randomName()
 	limit := max(n.limit, 2) // at least the permits of one acquire
 	limit = max(min(n.limit, 2+c.w.rng.Uint32N(limit-1)), 1)
-	req := &lockv1.SetLimitRequest{Name: n.name, Limit: limit, Reason: "injected by simulator"}
+	req := &lockv1.SetLimitRequest{Name: n.name, Limit: &limit, Reason: "injected by simulator"}
 	c.unary(c.randomGateway(), req, 3*second, func(any, *lockv1.Failure) {})
 }
 

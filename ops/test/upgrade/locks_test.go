@@ -107,7 +107,8 @@ func (c *testCluster) takeLocks(e *era) {
 	mustCall(c, locks.CloseSession, e, &lockv1.CloseSessionRequest{SessionId: e.Sessions[closedLock]})
 	c.admin("session revoke %s --reason test --yes", c.describe(e, revokedLock).Holders[0].Session)
 	ctx := e2e.Within(c.T, patience)
-	e2e.Must(admin.SetLimit(ctx, &lockv1.SetLimitRequest{Name: e.lock(countedLock), Limit: 4, Reason: "test"}))(c.T)
+	raise := &lockv1.SetLimitRequest{Name: e.lock(countedLock), Limit: new(uint32(4)), Reason: "test"}
+	e2e.Must(admin.SetLimit(ctx, raise))(c.T)
 	e2e.Must(admin.ForceRelease(ctx,
 		&lockv1.ForceReleaseRequest{Name: e.lock(forcedLock), Token: new(e.Tokens[forcedLock]), Reason: "test"}))(c.T)
 }

@@ -34,7 +34,7 @@ gateway logs the change and its reason with audit=true.
 			return cli.Usagef("mortise lock set-limit --reason TEXT "+cli.Operand(name)+" LIMIT",
 				"LIMIT must be 1 to %d, got %q", mortise.MaxPermits, args[1])
 		}
-		r, err := a.Locks.SetLimit(ctx, &lockv1.SetLimitRequest{Name: name, Limit: uint32(limit)})
+		r, err := a.Locks.SetLimit(ctx, &lockv1.SetLimitRequest{Name: name, Limit: new(uint32(limit))})
 		if err != nil {
 			return err
 		}

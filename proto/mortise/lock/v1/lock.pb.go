@@ -2416,7 +2416,8 @@ type AcquireRequest struct {
 	// 1 to 512 bytes of UTF-8 without control characters.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Mode Mode   `protobuf:"varint,3,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
-	// For MODE_COUNTED only: the permits to take (at least 1, the default) and the semaphore's capacity.
+	// For MODE_COUNTED only: the permits to take (at least 1, the default) and the semaphore's capacity. A setting that
+	// matches the name overrides the limit (see SetLimit). With neither, the acquire fails with NO_LIMIT.
 	Permits *uint32 `protobuf:"varint,4,opt,name=permits,proto3,oneof" json:"permits,omitempty"`
 	Limit   *uint32 `protobuf:"varint,5,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
 	// Unset or 0: do not queue. Over HTTP at most 30,000; over gRPC at most 86,400,000 (a day).
@@ -2638,7 +2639,9 @@ type AcquireResponse struct {
 	// With `queued`: the number of waiters ahead of it when the shard last reported the wait.
 	Position uint64 `protobuf:"varint,9,opt,name=position,proto3" json:"position,omitempty"`
 	// The lock's running reservation, if the acquire was not granted or is a claim.
-	Reservation   *Reservation `protobuf:"bytes,10,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Reservation *Reservation `protobuf:"bytes,10,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	// If the acquire was not granted because its limit is 0: an explanation for the user, which names the setting.
+	Paused        string `protobuf:"bytes,11,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2741,6 +2744,13 @@ func (x *AcquireResponse) GetReservation() *Reservation {
 		return x.Reservation
 	}
 	return nil
+}
+
+func (x *AcquireResponse) GetPaused() string {
+	if x != nil {
+		return x.Paused
+	}
+	return ""
 }
 
 type ExtendRequest struct {
@@ -3309,7 +3319,13 @@ type DescribeResponse struct {
 	MinHoldOwner string `protobuf:"bytes,12,opt,name=min_hold_owner,json=minHoldOwner,proto3" json:"min_hold_owner,omitempty"`
 	// At most 16 pools whose first caller is waiting for this name among others, or was in the last two seconds. It
 	// omits a pool whose turn the caller may not read.
-	Pools         []*Pool `protobuf:"bytes,13,rep,name=pools,proto3" json:"pools,omitempty"`
+	Pools []*Pool `protobuf:"bytes,13,rep,name=pools,proto3" json:"pools,omitempty"`
+	// The setting that matches the name, even if the lock is free. Unset if the lock is in use in another mode.
+	LimitSetting *LimitSetting `protobuf:"bytes,14,opt,name=limit_setting,json=limitSetting,proto3" json:"limit_setting,omitempty"`
+	// The limit that the latest acquire with a limit has passed, if a setting overrides it with another value.
+	OverriddenLimit uint32 `protobuf:"varint,15,opt,name=overridden_limit,json=overriddenLimit,proto3" json:"overridden_limit,omitempty"`
+	// The permits in use, for MODE_COUNTED. They may exceed a lowered limit.
+	PermitsHeld   uint32 `protobuf:"varint,16,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3433,6 +3449,27 @@ func (x *DescribeResponse) GetPools() []*Pool {
 		return x.Pools
 	}
 	return nil
+}
+
+func (x *DescribeResponse) GetLimitSetting() *LimitSetting {
+	if x != nil {
+		return x.LimitSetting
+	}
+	return nil
+}
+
+func (x *DescribeResponse) GetOverriddenLimit() uint32 {
+	if x != nil {
+		return x.OverriddenLimit
+	}
+	return 0
+}
+
+func (x *DescribeResponse) GetPermitsHeld() uint32 {
+	if x != nil {
+		return x.PermitsHeld
+	}
+	return 0
 }
 
 // Pool describes a FindFree that waits.
@@ -4381,11 +4418,14 @@ func (x *TakeOverResponse) GetReleased() *Holder {
 
 type SetLimitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 1 to 1,048,576.
-	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// A lock's name, or a pattern: a final * matches any suffix.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// 0 to 1,048,576. Required unless remove is set. At 0, acquires wait.
+	Limit *uint32 `protobuf:"varint,2,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
 	// A justification for the audit log, 1 to 512 bytes.
-	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Remove the setting with exactly this name or pattern.
+	Remove        bool `protobuf:"varint,4,opt,name=remove,proto3" json:"remove,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4428,8 +4468,8 @@ func (x *SetLimitRequest) GetName() string {
 }
 
 func (x *SetLimitRequest) GetLimit() uint32 {
-	if x != nil {
-		return x.Limit
+	if x != nil && x.Limit != nil {
+		return *x.Limit
 	}
 	return 0
 }
@@ -4441,12 +4481,23 @@ func (x *SetLimitRequest) GetReason() string {
 	return ""
 }
 
+func (x *SetLimitRequest) GetRemove() bool {
+	if x != nil {
+		return x.Remove
+	}
+	return false
+}
+
 type SetLimitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// It equals the new limit if the call was retried after it had taken effect.
+	// The limit that applied to the name or pattern before, or 0 without one. It equals the new limit if the call was
+	// retried after it had taken effect.
 	PreviousLimit uint32 `protobuf:"varint,1,opt,name=previous_limit,json=previousLimit,proto3" json:"previous_limit,omitempty"`
-	// The permits in use after the change. They may exceed a lowered limit.
-	PermitsHeld   uint32 `protobuf:"varint,2,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
+	// For a name: the permits in use after the change. They may exceed a lowered limit.
+	PermitsHeld uint32 `protobuf:"varint,2,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
+	// The settings that applied to the name or pattern before the call, and that apply now. Each is unset without one.
+	Previous      *LimitSetting `protobuf:"bytes,3,opt,name=previous,proto3" json:"previous,omitempty"`
+	Current       *LimitSetting `protobuf:"bytes,4,opt,name=current,proto3" json:"current,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4495,6 +4546,83 @@ func (x *SetLimitResponse) GetPermitsHeld() uint32 {
 	return 0
 }
 
+func (x *SetLimitResponse) GetPrevious() *LimitSetting {
+	if x != nil {
+		return x.Previous
+	}
+	return nil
+}
+
+func (x *SetLimitResponse) GetCurrent() *LimitSetting {
+	if x != nil {
+		return x.Current
+	}
+	return nil
+}
+
+// LimitSetting is the setting that determines the limit of a counted lock.
+type LimitSetting struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A lock's name, or a prefix followed by *.
+	Pattern string `protobuf:"bytes,1,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	Limit   uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The team whose file has the setting, if any.
+	Team          string `protobuf:"bytes,3,opt,name=team,proto3" json:"team,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitSetting) Reset() {
+	*x = LimitSetting{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitSetting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitSetting) ProtoMessage() {}
+
+func (x *LimitSetting) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitSetting.ProtoReflect.Descriptor instead.
+func (*LimitSetting) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *LimitSetting) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *LimitSetting) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *LimitSetting) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
+}
+
 type ListSessionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only sessions whose client name begins with this.
@@ -4509,7 +4637,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4521,7 +4649,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4534,7 +4662,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -4572,7 +4700,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4584,7 +4712,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4597,7 +4725,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4637,7 +4765,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4649,7 +4777,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4662,7 +4790,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4719,7 +4847,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4731,7 +4859,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4744,7 +4872,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4779,7 +4907,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4791,7 +4919,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4804,7 +4932,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5046,7 +5174,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"\b_wait_msB\t\n" +
 	"\a_ttl_msB\b\n" +
-	"\x06_token\"\xe3\x02\n" +
+	"\x06_token\"\xfb\x02\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x16\n" +
 	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
@@ -5059,7 +5187,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x03tag\x18\b \x01(\tR\x03tag\x12\x1a\n" +
 	"\bposition\x18\t \x01(\x04R\bposition\x12>\n" +
 	"\vreservation\x18\n" +
-	" \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"`\n" +
+	" \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x12\x16\n" +
+	"\x06paused\x18\v \x01(\tR\x06paused\"`\n" +
 	"\rExtendRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1a\n" +
@@ -5101,7 +5230,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
 	"\await_ms\x18\x04 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
 	"\n" +
-	"\b_wait_ms\"\xeb\x03\n" +
+	"\b_wait_ms\"\xfd\x04\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -5117,7 +5246,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	" \x01(\x04R\fminHoldToken\x12>\n" +
 	"\vreservation\x18\v \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x12$\n" +
 	"\x0emin_hold_owner\x18\f \x01(\tR\fminHoldOwner\x12+\n" +
-	"\x05pools\x18\r \x03(\v2\x15.mortise.lock.v1.PoolR\x05pools\"D\n" +
+	"\x05pools\x18\r \x03(\v2\x15.mortise.lock.v1.PoolR\x05pools\x12B\n" +
+	"\rlimit_setting\x18\x0e \x01(\v2\x1d.mortise.lock.v1.LimitSettingR\flimitSetting\x12)\n" +
+	"\x10overridden_limit\x18\x0f \x01(\rR\x0foverriddenLimit\x12!\n" +
+	"\fpermits_held\x18\x10 \x01(\rR\vpermitsHeld\"D\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04turn\x18\x01 \x01(\tR\x04turn\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
@@ -5190,14 +5322,22 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x10TakeOverResponse\x12>\n" +
 	"\vreservation\x18\x01 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x128\n" +
 	"\breplaced\x18\x02 \x01(\v2\x1c.mortise.lock.v1.ReservationR\breplaced\x123\n" +
-	"\breleased\x18\x03 \x01(\v2\x17.mortise.lock.v1.HolderR\breleased\"S\n" +
+	"\breleased\x18\x03 \x01(\v2\x17.mortise.lock.v1.HolderR\breleased\"z\n" +
 	"\x0fSetLimitRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\\\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
+	"\x05limit\x18\x02 \x01(\rH\x00R\x05limit\x88\x01\x01\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06remove\x18\x04 \x01(\bR\x06removeB\b\n" +
+	"\x06_limit\"\xd0\x01\n" +
 	"\x10SetLimitResponse\x12%\n" +
 	"\x0eprevious_limit\x18\x01 \x01(\rR\rpreviousLimit\x12!\n" +
-	"\fpermits_held\x18\x02 \x01(\rR\vpermitsHeld\"\x83\x01\n" +
+	"\fpermits_held\x18\x02 \x01(\rR\vpermitsHeld\x129\n" +
+	"\bprevious\x18\x03 \x01(\v2\x1d.mortise.lock.v1.LimitSettingR\bprevious\x127\n" +
+	"\acurrent\x18\x04 \x01(\v2\x1d.mortise.lock.v1.LimitSettingR\acurrent\"R\n" +
+	"\fLimitSetting\x12\x18\n" +
+	"\apattern\x18\x01 \x01(\tR\apattern\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x12\n" +
+	"\x04team\x18\x03 \x01(\tR\x04team\"\x83\x01\n" +
 	"\x13ListSessionsRequest\x12#\n" +
 	"\rclient_prefix\x18\x01 \x01(\tR\fclientPrefix\x12&\n" +
 	"\fmax_sessions\x18\x02 \x01(\rH\x00R\vmaxSessions\x88\x01\x01\x12\x0e\n" +
@@ -5287,7 +5427,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -5342,12 +5482,13 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*TakeOverResponse)(nil),       // 50: mortise.lock.v1.TakeOverResponse
 	(*SetLimitRequest)(nil),        // 51: mortise.lock.v1.SetLimitRequest
 	(*SetLimitResponse)(nil),       // 52: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 53: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 54: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 55: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 56: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 57: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 58: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(*LimitSetting)(nil),           // 53: mortise.lock.v1.LimitSetting
+	(*ListSessionsRequest)(nil),    // 54: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 55: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 56: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 57: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 58: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 59: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -5369,8 +5510,8 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	45, // 16: mortise.lock.v1.Call.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyRequest
 	47, // 17: mortise.lock.v1.Call.force_release:type_name -> mortise.lock.v1.ForceReleaseRequest
 	51, // 18: mortise.lock.v1.Call.set_limit:type_name -> mortise.lock.v1.SetLimitRequest
-	53, // 19: mortise.lock.v1.Call.list_sessions:type_name -> mortise.lock.v1.ListSessionsRequest
-	56, // 20: mortise.lock.v1.Call.revoke_session:type_name -> mortise.lock.v1.RevokeSessionRequest
+	54, // 19: mortise.lock.v1.Call.list_sessions:type_name -> mortise.lock.v1.ListSessionsRequest
+	57, // 20: mortise.lock.v1.Call.revoke_session:type_name -> mortise.lock.v1.RevokeSessionRequest
 	49, // 21: mortise.lock.v1.Call.take_over:type_name -> mortise.lock.v1.TakeOverRequest
 	38, // 22: mortise.lock.v1.Call.find_free:type_name -> mortise.lock.v1.FindFreeRequest
 	13, // 23: mortise.lock.v1.StreamResponse.replies:type_name -> mortise.lock.v1.Reply
@@ -5389,13 +5530,13 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	46, // 36: mortise.lock.v1.Reply.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyResponse
 	48, // 37: mortise.lock.v1.Reply.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	52, // 38: mortise.lock.v1.Reply.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	54, // 39: mortise.lock.v1.Reply.list_sessions:type_name -> mortise.lock.v1.ListSessionsResponse
-	57, // 40: mortise.lock.v1.Reply.revoke_session:type_name -> mortise.lock.v1.RevokeSessionResponse
+	55, // 39: mortise.lock.v1.Reply.list_sessions:type_name -> mortise.lock.v1.ListSessionsResponse
+	58, // 40: mortise.lock.v1.Reply.revoke_session:type_name -> mortise.lock.v1.RevokeSessionResponse
 	50, // 41: mortise.lock.v1.Reply.take_over:type_name -> mortise.lock.v1.TakeOverResponse
 	39, // 42: mortise.lock.v1.Reply.find_free:type_name -> mortise.lock.v1.FindFreeResponse
 	2,  // 43: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
 	18, // 44: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	58, // 45: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	59, // 45: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
 	3,  // 46: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
 	2,  // 47: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
 	21, // 48: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
@@ -5413,59 +5554,62 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	40, // 60: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
 	9,  // 61: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
 	37, // 62: mortise.lock.v1.DescribeResponse.pools:type_name -> mortise.lock.v1.Pool
-	0,  // 63: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	4,  // 64: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
-	36, // 65: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 66: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 67: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	9,  // 68: mortise.lock.v1.TakeOverResponse.reservation:type_name -> mortise.lock.v1.Reservation
-	9,  // 69: mortise.lock.v1.TakeOverResponse.replaced:type_name -> mortise.lock.v1.Reservation
-	7,  // 70: mortise.lock.v1.TakeOverResponse.released:type_name -> mortise.lock.v1.Holder
-	55, // 71: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	14, // 72: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	10, // 73: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
-	15, // 74: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	17, // 75: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	23, // 76: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	25, // 77: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	27, // 78: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	29, // 79: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	31, // 80: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	33, // 81: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
-	35, // 82: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	41, // 83: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	38, // 84: mortise.lock.v1.LockService.FindFree:input_type -> mortise.lock.v1.FindFreeRequest
-	43, // 85: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	45, // 86: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	47, // 87: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	49, // 88: mortise.lock.v1.LockService.TakeOver:input_type -> mortise.lock.v1.TakeOverRequest
-	51, // 89: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	53, // 90: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	56, // 91: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	12, // 92: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
-	16, // 93: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	20, // 94: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	24, // 95: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	26, // 96: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	28, // 97: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	30, // 98: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	32, // 99: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	34, // 100: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
-	36, // 101: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	42, // 102: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	39, // 103: mortise.lock.v1.LockService.FindFree:output_type -> mortise.lock.v1.FindFreeResponse
-	44, // 104: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	46, // 105: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	48, // 106: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	50, // 107: mortise.lock.v1.LockService.TakeOver:output_type -> mortise.lock.v1.TakeOverResponse
-	52, // 108: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	54, // 109: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	57, // 110: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	92, // [92:111] is the sub-list for method output_type
-	73, // [73:92] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	53, // 63: mortise.lock.v1.DescribeResponse.limit_setting:type_name -> mortise.lock.v1.LimitSetting
+	0,  // 64: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	4,  // 65: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
+	36, // 66: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 67: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 68: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	9,  // 69: mortise.lock.v1.TakeOverResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	9,  // 70: mortise.lock.v1.TakeOverResponse.replaced:type_name -> mortise.lock.v1.Reservation
+	7,  // 71: mortise.lock.v1.TakeOverResponse.released:type_name -> mortise.lock.v1.Holder
+	53, // 72: mortise.lock.v1.SetLimitResponse.previous:type_name -> mortise.lock.v1.LimitSetting
+	53, // 73: mortise.lock.v1.SetLimitResponse.current:type_name -> mortise.lock.v1.LimitSetting
+	56, // 74: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	14, // 75: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	10, // 76: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
+	15, // 77: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	17, // 78: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	23, // 79: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	25, // 80: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	27, // 81: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	29, // 82: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	31, // 83: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	33, // 84: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	35, // 85: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	41, // 86: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	38, // 87: mortise.lock.v1.LockService.FindFree:input_type -> mortise.lock.v1.FindFreeRequest
+	43, // 88: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	45, // 89: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	47, // 90: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	49, // 91: mortise.lock.v1.LockService.TakeOver:input_type -> mortise.lock.v1.TakeOverRequest
+	51, // 92: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	54, // 93: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	57, // 94: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	12, // 95: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
+	16, // 96: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	20, // 97: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	24, // 98: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	26, // 99: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	28, // 100: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	30, // 101: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	32, // 102: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	34, // 103: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	36, // 104: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	42, // 105: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	39, // 106: mortise.lock.v1.LockService.FindFree:output_type -> mortise.lock.v1.FindFreeResponse
+	44, // 107: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	46, // 108: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	48, // 109: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	50, // 110: mortise.lock.v1.LockService.TakeOver:output_type -> mortise.lock.v1.TakeOverResponse
+	52, // 111: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	55, // 112: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	58, // 113: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	95, // [95:114] is the sub-list for method output_type
+	76, // [76:95] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -5521,14 +5665,15 @@ func file_mortise_lock_v1_lock_proto_init() {
 	file_mortise_lock_v1_lock_proto_msgTypes[33].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[48].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[46].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[49].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   54,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -117,12 +117,13 @@ type LockServiceClient interface {
 	// It fails with RESERVATION_ENDED unless the reservation with the token is running, and with UNIMPLEMENTED below
 	// cluster version 2. It is safe to retry: while the new reservation runs, a repeat returns it and changes nothing.
 	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
-	// SetLimit lets an admin change the limit of a counted lock that has holders or waiters, and is written to the audit
-	// log. A higher limit admits waiters at once. A lower one ends no hold: grants resume when enough permits have been
-	// released. The limit overrides that of all acquires until the lock has no holder and no waiter.
+	// SetLimit sets or removes the limit of the counted locks that match a name or a pattern, and is written to the audit
+	// log. The limit is a setting of the cluster, and overrides that of all acquires until it is removed. A higher limit
+	// admits waiters at once. A lower one ends no hold, and rejects the waiters that need more than the limit, unless it
+	// is 0. After a success, no grant uses the previous limit. If a shard has not confirmed that, the call fails with
+	// LIMITS_PENDING, although the setting is stored. It is safe to retry.
 	//
-	// It fails with MODE_CONFLICT if the lock is not in use as a counted lock, and with LIMIT_MISMATCH if a waiter needs
-	// more permits than the new limit.
+	// Below cluster version 3, it changes only a counted lock that has holders or waiters, for as long as that use lasts.
 	SetLimit(ctx context.Context, in *SetLimitRequest, opts ...grpc.CallOption) (*SetLimitResponse, error)
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
@@ -408,12 +409,13 @@ type LockServiceServer interface {
 	// It fails with RESERVATION_ENDED unless the reservation with the token is running, and with UNIMPLEMENTED below
 	// cluster version 2. It is safe to retry: while the new reservation runs, a repeat returns it and changes nothing.
 	TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
-	// SetLimit lets an admin change the limit of a counted lock that has holders or waiters, and is written to the audit
-	// log. A higher limit admits waiters at once. A lower one ends no hold: grants resume when enough permits have been
-	// released. The limit overrides that of all acquires until the lock has no holder and no waiter.
+	// SetLimit sets or removes the limit of the counted locks that match a name or a pattern, and is written to the audit
+	// log. The limit is a setting of the cluster, and overrides that of all acquires until it is removed. A higher limit
+	// admits waiters at once. A lower one ends no hold, and rejects the waiters that need more than the limit, unless it
+	// is 0. After a success, no grant uses the previous limit. If a shard has not confirmed that, the call fails with
+	// LIMITS_PENDING, although the setting is stored. It is safe to retry.
 	//
-	// It fails with MODE_CONFLICT if the lock is not in use as a counted lock, and with LIMIT_MISMATCH if a waiter needs
-	// more permits than the new limit.
+	// Below cluster version 3, it changes only a counted lock that has holders or waiters, for as long as that use lasts.
 	SetLimit(context.Context, *SetLimitRequest) (*SetLimitResponse, error)
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)

@@ -732,6 +732,7 @@ type Request struct {
 	//	*Request_SetMinHold
 	//	*Request_TakeOver
 	//	*Request_FindFree
+	//	*Request_CheckLimits
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -960,6 +961,15 @@ func (x *Request) GetFindFree() *FindFree {
 	return nil
 }
 
+func (x *Request) GetCheckLimits() *CheckLimits {
+	if x != nil {
+		if x, ok := x.Op.(*Request_CheckLimits); ok {
+			return x.CheckLimits
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -1028,6 +1038,10 @@ type Request_FindFree struct {
 	FindFree *FindFree `protobuf:"bytes,26,opt,name=find_free,json=findFree,proto3,oneof"`
 }
 
+type Request_CheckLimits struct {
+	CheckLimits *CheckLimits `protobuf:"bytes,27,opt,name=check_limits,json=checkLimits,proto3,oneof"`
+}
+
 func (*Request_Acquire) isRequest_Op() {}
 
 func (*Request_Cancel) isRequest_Op() {}
@@ -1059,6 +1073,8 @@ func (*Request_SetMinHold) isRequest_Op() {}
 func (*Request_TakeOver) isRequest_Op() {}
 
 func (*Request_FindFree) isRequest_Op() {}
+
+func (*Request_CheckLimits) isRequest_Op() {}
 
 // Fast is an operation on the leader's table of fast locks. It writes nothing to the log. Package proto/fast defines its
 // fields.
@@ -1856,7 +1872,53 @@ func (x *TakeOver) GetReason() string {
 	return ""
 }
 
-// SetLimit changes the limit of a counted lock on behalf of an admin.
+// CheckLimits is a read. It succeeds with Done if all counted locks of the shard have the limits of a placement map of
+// at least this generation. Otherwise it fails with LIMITS_PENDING, and the gateway repeats it.
+type CheckLimits struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckLimits) Reset() {
+	*x = CheckLimits{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckLimits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckLimits) ProtoMessage() {}
+
+func (x *CheckLimits) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckLimits.ProtoReflect.Descriptor instead.
+func (*CheckLimits) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *CheckLimits) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+// SetLimit overrides the limit of a counted lock in use, below cluster version 3.
 type SetLimit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1867,7 +1929,7 @@ type SetLimit struct {
 
 func (x *SetLimit) Reset() {
 	*x = SetLimit{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1879,7 +1941,7 @@ func (x *SetLimit) String() string {
 func (*SetLimit) ProtoMessage() {}
 
 func (x *SetLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1892,7 +1954,7 @@ func (x *SetLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
 func (*SetLimit) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetLimit) GetName() string {
@@ -1924,7 +1986,7 @@ type FindFree struct {
 
 func (x *FindFree) Reset() {
 	*x = FindFree{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +1998,7 @@ func (x *FindFree) String() string {
 func (*FindFree) ProtoMessage() {}
 
 func (x *FindFree) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2011,7 @@ func (x *FindFree) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFree.ProtoReflect.Descriptor instead.
 func (*FindFree) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FindFree) GetNames() []string {
@@ -1995,7 +2057,7 @@ type FindFreeResult struct {
 
 func (x *FindFreeResult) Reset() {
 	*x = FindFreeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2069,7 @@ func (x *FindFreeResult) String() string {
 func (*FindFreeResult) ProtoMessage() {}
 
 func (x *FindFreeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2082,7 @@ func (x *FindFreeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFreeResult.ProtoReflect.Descriptor instead.
 func (*FindFreeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FindFreeResult) GetFree() []uint32 {
@@ -2064,7 +2126,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2138,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2151,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Describe) GetName() string {
@@ -2132,7 +2194,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2206,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2219,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -2220,7 +2282,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2294,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2307,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -2266,7 +2328,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2340,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2353,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CheckToken) GetName() string {
@@ -2322,7 +2384,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2396,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2409,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -2409,7 +2471,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2483,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2496,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2695,7 +2757,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2769,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2782,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 type CloseResult struct {
@@ -2736,7 +2798,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2810,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2823,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2807,7 +2869,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2819,7 +2881,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2832,7 +2894,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2913,7 +2975,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +2987,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3000,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Granted) GetToken() uint64 {
@@ -2994,14 +3056,16 @@ type Waiting struct {
 	Registration uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
 	Epoch        uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The lock's running reservation, if any.
-	Reservation   *v11.Reservation `protobuf:"bytes,6,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Reservation *v11.Reservation `protobuf:"bytes,6,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	// As in mortise.lock.v1.AcquireResponse.
+	Paused        string `protobuf:"bytes,7,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Waiting) Reset() {
 	*x = Waiting{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3077,7 @@ func (x *Waiting) String() string {
 func (*Waiting) ProtoMessage() {}
 
 func (x *Waiting) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3090,7 @@ func (x *Waiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
 func (*Waiting) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Waiting) GetPosition() uint64 {
@@ -3071,20 +3135,29 @@ func (x *Waiting) GetReservation() *v11.Reservation {
 	return nil
 }
 
+func (x *Waiting) GetPaused() string {
+	if x != nil {
+		return x.Paused
+	}
+	return ""
+}
+
 // Ended reports that an acquire has no hold and will not be granted.
 type Ended struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Reason EndReason              `protobuf:"varint,1,opt,name=reason,proto3,enum=mortise.node.v1.EndReason" json:"reason,omitempty"`
 	// The current holders and the running reservation, for BUSY and WAIT_TIMEOUT.
-	Holders       []*v11.Holder    `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
-	Reservation   *v11.Reservation `protobuf:"bytes,3,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Holders     []*v11.Holder    `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	Reservation *v11.Reservation `protobuf:"bytes,3,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	// As in mortise.lock.v1.AcquireResponse.
+	Paused        string `protobuf:"bytes,4,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3096,7 +3169,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3109,7 +3182,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Ended) GetReason() EndReason {
@@ -3133,6 +3206,13 @@ func (x *Ended) GetReservation() *v11.Reservation {
 	return nil
 }
 
+func (x *Ended) GetPaused() string {
+	if x != nil {
+		return x.Paused
+	}
+	return ""
+}
+
 type ListResult struct {
 	state protoimpl.MessageState  `protogen:"open.v1"`
 	Locks []*v11.DescribeResponse `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
@@ -3147,7 +3227,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3159,7 +3239,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3172,7 +3252,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListResult) GetLocks() []*v11.DescribeResponse {
@@ -3212,7 +3292,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3304,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3317,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -3277,7 +3357,7 @@ type HoldCheck struct {
 
 func (x *HoldCheck) Reset() {
 	*x = HoldCheck{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3369,7 @@ func (x *HoldCheck) String() string {
 func (*HoldCheck) ProtoMessage() {}
 
 func (x *HoldCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3382,7 @@ func (x *HoldCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldCheck.ProtoReflect.Descriptor instead.
 func (*HoldCheck) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HoldCheck) GetSessionId() []byte {
@@ -3352,7 +3432,7 @@ type CheckedHold struct {
 
 func (x *CheckedHold) Reset() {
 	*x = CheckedHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3444,7 @@ func (x *CheckedHold) String() string {
 func (*CheckedHold) ProtoMessage() {}
 
 func (x *CheckedHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3457,7 @@ func (x *CheckedHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedHold.ProtoReflect.Descriptor instead.
 func (*CheckedHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CheckedHold) GetState() v11.HoldState {
@@ -3444,7 +3524,7 @@ type HoldCheckResult struct {
 
 func (x *HoldCheckResult) Reset() {
 	*x = HoldCheckResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3536,7 @@ func (x *HoldCheckResult) String() string {
 func (*HoldCheckResult) ProtoMessage() {}
 
 func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3549,7 @@ func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldCheckResult.ProtoReflect.Descriptor instead.
 func (*HoldCheckResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HoldCheckResult) GetRegistration() uint64 {
@@ -3539,7 +3619,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3631,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3644,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3593,7 +3673,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3605,7 +3685,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3618,7 +3698,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3648,7 +3728,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3660,7 +3740,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3673,7 +3753,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3721,7 +3801,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3813,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3826,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3774,7 +3854,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3866,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3879,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3850,7 +3930,7 @@ type ListedTag struct {
 
 func (x *ListedTag) Reset() {
 	*x = ListedTag{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +3942,7 @@ func (x *ListedTag) String() string {
 func (*ListedTag) ProtoMessage() {}
 
 func (x *ListedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +3955,7 @@ func (x *ListedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedTag.ProtoReflect.Descriptor instead.
 func (*ListedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListedTag) GetShard() uint32 {
@@ -3921,7 +4001,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +4013,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +4026,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Renewed) GetNumber() uint64 {
@@ -3993,7 +4073,7 @@ type TagResult struct {
 
 func (x *TagResult) Reset() {
 	*x = TagResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4005,7 +4085,7 @@ func (x *TagResult) String() string {
 func (*TagResult) ProtoMessage() {}
 
 func (x *TagResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4018,7 +4098,7 @@ func (x *TagResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagResult.ProtoReflect.Descriptor instead.
 func (*TagResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TagResult) GetEntry() uint32 {
@@ -4059,7 +4139,7 @@ type LossHint struct {
 
 func (x *LossHint) Reset() {
 	*x = LossHint{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4071,7 +4151,7 @@ func (x *LossHint) String() string {
 func (*LossHint) ProtoMessage() {}
 
 func (x *LossHint) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4084,7 +4164,7 @@ func (x *LossHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossHint.ProtoReflect.Descriptor instead.
 func (*LossHint) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LossHint) GetSessionId() []byte {
@@ -4105,7 +4185,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4197,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4210,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -4166,7 +4246,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4258,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4271,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -4259,7 +4339,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4351,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4364,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -4357,7 +4437,7 @@ type SessionReport struct {
 
 func (x *SessionReport) Reset() {
 	*x = SessionReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4449,7 @@ func (x *SessionReport) String() string {
 func (*SessionReport) ProtoMessage() {}
 
 func (x *SessionReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4462,7 @@ func (x *SessionReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReport.ProtoReflect.Descriptor instead.
 func (*SessionReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SessionReport) GetDigest() uint64 {
@@ -4418,7 +4498,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4430,7 +4510,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4443,7 +4523,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4482,7 +4562,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4574,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4587,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4557,7 +4637,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4569,7 +4649,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4582,7 +4662,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4643,7 +4723,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4735,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4748,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4714,7 +4794,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4806,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4819,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Position) GetRun() uint64 {
@@ -4776,7 +4856,7 @@ type Positions struct {
 
 func (x *Positions) Reset() {
 	*x = Positions{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +4868,7 @@ func (x *Positions) String() string {
 func (*Positions) ProtoMessage() {}
 
 func (x *Positions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +4881,7 @@ func (x *Positions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Positions.ProtoReflect.Descriptor instead.
 func (*Positions) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Positions) GetRuns() []*Position {
@@ -4829,7 +4909,7 @@ type LastLeaders struct {
 
 func (x *LastLeaders) Reset() {
 	*x = LastLeaders{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +4921,7 @@ func (x *LastLeaders) String() string {
 func (*LastLeaders) ProtoMessage() {}
 
 func (x *LastLeaders) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +4934,7 @@ func (x *LastLeaders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LastLeaders.ProtoReflect.Descriptor instead.
 func (*LastLeaders) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LastLeaders) GetUnixMs() map[uint32]int64 {
@@ -4880,7 +4960,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4892,7 +4972,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4905,7 +4985,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4961,7 +5041,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4973,7 +5053,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4986,7 +5066,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -5015,7 +5095,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5027,7 +5107,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5040,7 +5120,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -5079,7 +5159,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5091,7 +5171,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5104,7 +5184,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -5157,7 +5237,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5169,7 +5249,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5182,7 +5262,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 type BootstrapRequest struct {
@@ -5197,7 +5277,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5289,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5302,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -5254,7 +5334,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5266,7 +5346,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5279,7 +5359,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 type StatusRequest struct {
@@ -5292,7 +5372,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5304,7 +5384,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5317,7 +5397,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StatusRequest) GetStoppingNode() uint64 {
@@ -5340,7 +5420,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5352,7 +5432,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5365,7 +5445,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -5410,7 +5490,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5502,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5515,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5472,7 +5552,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5484,7 +5564,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5497,7 +5577,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5529,7 +5609,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5541,7 +5621,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5554,7 +5634,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 type IdentifyResponse struct {
@@ -5579,7 +5659,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5591,7 +5671,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5604,7 +5684,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5671,7 +5751,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5683,7 +5763,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5696,7 +5776,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 type PredecessorResponse struct {
@@ -5713,7 +5793,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +5805,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +5818,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5775,7 +5855,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5787,7 +5867,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5800,7 +5880,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5839,7 +5919,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5851,7 +5931,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5864,7 +5944,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 type ReportRefusalRequest struct {
@@ -5876,7 +5956,7 @@ type ReportRefusalRequest struct {
 
 func (x *ReportRefusalRequest) Reset() {
 	*x = ReportRefusalRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5888,7 +5968,7 @@ func (x *ReportRefusalRequest) String() string {
 func (*ReportRefusalRequest) ProtoMessage() {}
 
 func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5901,7 +5981,7 @@ func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalRequest.ProtoReflect.Descriptor instead.
 func (*ReportRefusalRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ReportRefusalRequest) GetRefusal() *v1.Refusal {
@@ -5919,7 +5999,7 @@ type ReportRefusalResponse struct {
 
 func (x *ReportRefusalResponse) Reset() {
 	*x = ReportRefusalResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5931,7 +6011,7 @@ func (x *ReportRefusalResponse) String() string {
 func (*ReportRefusalResponse) ProtoMessage() {}
 
 func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5944,7 +6024,7 @@ func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalResponse.ProtoReflect.Descriptor instead.
 func (*ReportRefusalResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 type UpdateNodeRequest struct {
@@ -5957,7 +6037,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5969,7 +6049,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5982,7 +6062,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -6007,7 +6087,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6019,7 +6099,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6032,7 +6112,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 type SetMembersRequest struct {
@@ -6054,7 +6134,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6066,7 +6146,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6079,7 +6159,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -6129,7 +6209,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6141,7 +6221,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6154,7 +6234,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -6222,7 +6302,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6234,7 +6314,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6247,7 +6327,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -6317,7 +6397,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6329,7 +6409,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6342,7 +6422,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -6383,7 +6463,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6395,7 +6475,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6408,7 +6488,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -6485,7 +6565,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6497,7 +6577,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6510,7 +6590,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -6545,7 +6625,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6557,7 +6637,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6570,7 +6650,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -6607,7 +6687,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6619,7 +6699,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6632,7 +6712,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6673,7 +6753,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6685,7 +6765,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6698,7 +6778,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6759,7 +6839,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6771,7 +6851,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6784,7 +6864,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6840,7 +6920,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6852,7 +6932,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6865,7 +6945,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -7018,7 +7098,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7030,7 +7110,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7043,7 +7123,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -7078,7 +7158,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7090,7 +7170,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7103,7 +7183,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -7171,7 +7251,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7263,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7276,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -7300,7 +7380,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7312,7 +7392,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7325,7 +7405,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -7386,7 +7466,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7398,7 +7478,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7411,7 +7491,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *HotName) GetName() string {
@@ -7469,7 +7549,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7481,7 +7561,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7494,7 +7574,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{96}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -7529,7 +7609,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[97]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7541,7 +7621,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[97]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7554,7 +7634,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{97}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7585,7 +7665,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[98]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7597,7 +7677,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[98]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7610,7 +7690,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{98}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7682,7 +7762,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xef\b\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xb2\t\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1a\n" +
@@ -7710,7 +7790,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fset_min_hold\x18\x18 \x01(\v2\x1b.mortise.node.v1.SetMinHoldH\x00R\n" +
 	"setMinHold\x128\n" +
 	"\ttake_over\x18\x19 \x01(\v2\x19.mortise.node.v1.TakeOverH\x00R\btakeOver\x128\n" +
-	"\tfind_free\x18\x1a \x01(\v2\x19.mortise.node.v1.FindFreeH\x00R\bfindFreeB\x04\n" +
+	"\tfind_free\x18\x1a \x01(\v2\x19.mortise.node.v1.FindFreeH\x00R\bfindFree\x12A\n" +
+	"\fcheck_limits\x18\x1b \x01(\v2\x1c.mortise.node.v1.CheckLimitsH\x00R\vcheckLimitsB\x04\n" +
 	"\x02op\"s\n" +
 	"\x04Fast\x12\x12\n" +
 	"\x04verb\x18\x01 \x01(\rR\x04verb\x12\x12\n" +
@@ -7775,7 +7856,11 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06client\x18\x04 \x01(\tR\x06client\x12\x14\n" +
 	"\x05owner\x18\x05 \x01(\x04R\x05owner\x12\x14\n" +
 	"\x05actor\x18\x06 \x01(\tR\x05actor\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\"4\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\"-\n" +
+	"\vCheckLimits\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\"4\n" +
 	"\bSetLimit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"x\n" +
@@ -7855,18 +7940,20 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12>\n" +
-	"\vreservation\x18\x06 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\xe8\x01\n" +
+	"\vreservation\x18\x06 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\x80\x02\n" +
 	"\aWaiting\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12>\n" +
-	"\vreservation\x18\x06 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\xae\x01\n" +
+	"\vreservation\x18\x06 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x12\x16\n" +
+	"\x06paused\x18\a \x01(\tR\x06paused\"\xc6\x01\n" +
 	"\x05Ended\x122\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1a.mortise.node.v1.EndReasonR\x06reason\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12>\n" +
-	"\vreservation\x18\x03 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\x8d\x01\n" +
+	"\vreservation\x18\x03 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\x12\x16\n" +
+	"\x06paused\x18\x04 \x01(\tR\x06paused\"\x8d\x01\n" +
 	"\n" +
 	"ListResult\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12\x12\n" +
@@ -8290,7 +8377,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
 	(CheckRenewal)(0),                // 1: mortise.node.v1.CheckRenewal
@@ -8313,283 +8400,285 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*CloseRegistration)(nil),        // 18: mortise.node.v1.CloseRegistration
 	(*ForceRelease)(nil),             // 19: mortise.node.v1.ForceRelease
 	(*TakeOver)(nil),                 // 20: mortise.node.v1.TakeOver
-	(*SetLimit)(nil),                 // 21: mortise.node.v1.SetLimit
-	(*FindFree)(nil),                 // 22: mortise.node.v1.FindFree
-	(*FindFreeResult)(nil),           // 23: mortise.node.v1.FindFreeResult
-	(*Describe)(nil),                 // 24: mortise.node.v1.Describe
-	(*List)(nil),                     // 25: mortise.node.v1.List
-	(*Locate)(nil),                   // 26: mortise.node.v1.Locate
-	(*CheckToken)(nil),               // 27: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),        // 28: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                 // 29: mortise.node.v1.Response
-	(*Done)(nil),                     // 30: mortise.node.v1.Done
-	(*CloseResult)(nil),              // 31: mortise.node.v1.CloseResult
-	(*AcquireResult)(nil),            // 32: mortise.node.v1.AcquireResult
-	(*Granted)(nil),                  // 33: mortise.node.v1.Granted
-	(*Waiting)(nil),                  // 34: mortise.node.v1.Waiting
-	(*Ended)(nil),                    // 35: mortise.node.v1.Ended
-	(*ListResult)(nil),               // 36: mortise.node.v1.ListResult
-	(*LocateResult)(nil),             // 37: mortise.node.v1.LocateResult
-	(*HoldCheck)(nil),                // 38: mortise.node.v1.HoldCheck
-	(*CheckedHold)(nil),              // 39: mortise.node.v1.CheckedHold
-	(*HoldCheckResult)(nil),          // 40: mortise.node.v1.HoldCheckResult
-	(*Located)(nil),                  // 41: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),  // 42: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),         // 43: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),               // 44: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                    // 45: mortise.node.v1.Renew
-	(*ListedTag)(nil),                // 46: mortise.node.v1.ListedTag
-	(*Renewed)(nil),                  // 47: mortise.node.v1.Renewed
-	(*TagResult)(nil),                // 48: mortise.node.v1.TagResult
-	(*LossHint)(nil),                 // 49: mortise.node.v1.LossHint
-	(*QuotaSubject)(nil),             // 50: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),         // 51: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),            // 52: mortise.node.v1.AccountReport
-	(*SessionReport)(nil),            // 53: mortise.node.v1.SessionReport
-	(*Traffic)(nil),                  // 54: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),        // 55: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),             // 56: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),              // 57: mortise.node.v1.RaftRequest
-	(*Position)(nil),                 // 58: mortise.node.v1.Position
-	(*Positions)(nil),                // 59: mortise.node.v1.Positions
-	(*LastLeaders)(nil),              // 60: mortise.node.v1.LastLeaders
-	(*RaftHello)(nil),                // 61: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),             // 62: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),          // 63: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),           // 64: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),         // 65: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),         // 66: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),        // 67: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),            // 68: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),       // 69: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),      // 70: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),           // 71: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),          // 72: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),         // 73: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),       // 74: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),      // 75: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),        // 76: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),       // 77: mortise.node.v1.ReportExitResponse
-	(*ReportRefusalRequest)(nil),     // 78: mortise.node.v1.ReportRefusalRequest
-	(*ReportRefusalResponse)(nil),    // 79: mortise.node.v1.ReportRefusalResponse
-	(*UpdateNodeRequest)(nil),        // 80: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),       // 81: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),        // 82: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),       // 83: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),             // 84: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),    // 85: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),   // 86: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),        // 87: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),       // 88: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),     // 89: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),    // 90: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),              // 91: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),             // 92: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                // 93: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),             // 94: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),          // 95: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),              // 96: mortise.node.v1.CallerCount
-	(*HotName)(nil),                  // 97: mortise.node.v1.HotName
-	(*JoinRequest)(nil),              // 98: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),             // 99: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                 // 100: mortise.node.v1.InitPlan
-	nil,                              // 101: mortise.node.v1.Positions.PeersEntry
-	nil,                              // 102: mortise.node.v1.LastLeaders.UnixMsEntry
-	(*v1.GatewayStatus)(nil),         // 103: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),              // 104: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),        // 105: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),              // 106: mortise.lock.v1.Failure
-	(*v11.Holder)(nil),               // 107: mortise.lock.v1.Holder
-	(v11.Mode)(0),                    // 108: mortise.lock.v1.Mode
-	(v11.LostReason)(0),              // 109: mortise.lock.v1.LostReason
-	(*v11.Pool)(nil),                 // 110: mortise.lock.v1.Pool
-	(v11.ListOrder)(0),               // 111: mortise.lock.v1.ListOrder
-	(*v11.DescribeResponse)(nil),     // 112: mortise.lock.v1.DescribeResponse
-	(*v11.CheckTokenResponse)(nil),   // 113: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil), // 114: mortise.lock.v1.ForceReleaseResponse
-	(*v11.SetLimitResponse)(nil),     // 115: mortise.lock.v1.SetLimitResponse
-	(*v11.TakeOverResponse)(nil),     // 116: mortise.lock.v1.TakeOverResponse
-	(*v11.LostHold)(nil),             // 117: mortise.lock.v1.LostHold
-	(*v11.Reservation)(nil),          // 118: mortise.lock.v1.Reservation
-	(*v1.Selector)(nil),              // 119: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 120: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 121: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 122: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 123: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 124: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 125: mortise.placement.v1.NodeStatus
-	(*v1.Lineage)(nil),               // 126: mortise.placement.v1.Lineage
-	(*v1.Refusal)(nil),               // 127: mortise.placement.v1.Refusal
-	(*v1.UpdateNodeCommand)(nil),     // 128: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 129: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 130: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 131: mortise.placement.v1.Node
+	(*CheckLimits)(nil),              // 21: mortise.node.v1.CheckLimits
+	(*SetLimit)(nil),                 // 22: mortise.node.v1.SetLimit
+	(*FindFree)(nil),                 // 23: mortise.node.v1.FindFree
+	(*FindFreeResult)(nil),           // 24: mortise.node.v1.FindFreeResult
+	(*Describe)(nil),                 // 25: mortise.node.v1.Describe
+	(*List)(nil),                     // 26: mortise.node.v1.List
+	(*Locate)(nil),                   // 27: mortise.node.v1.Locate
+	(*CheckToken)(nil),               // 28: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),        // 29: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                 // 30: mortise.node.v1.Response
+	(*Done)(nil),                     // 31: mortise.node.v1.Done
+	(*CloseResult)(nil),              // 32: mortise.node.v1.CloseResult
+	(*AcquireResult)(nil),            // 33: mortise.node.v1.AcquireResult
+	(*Granted)(nil),                  // 34: mortise.node.v1.Granted
+	(*Waiting)(nil),                  // 35: mortise.node.v1.Waiting
+	(*Ended)(nil),                    // 36: mortise.node.v1.Ended
+	(*ListResult)(nil),               // 37: mortise.node.v1.ListResult
+	(*LocateResult)(nil),             // 38: mortise.node.v1.LocateResult
+	(*HoldCheck)(nil),                // 39: mortise.node.v1.HoldCheck
+	(*CheckedHold)(nil),              // 40: mortise.node.v1.CheckedHold
+	(*HoldCheckResult)(nil),          // 41: mortise.node.v1.HoldCheckResult
+	(*Located)(nil),                  // 42: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),  // 43: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),         // 44: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),               // 45: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                    // 46: mortise.node.v1.Renew
+	(*ListedTag)(nil),                // 47: mortise.node.v1.ListedTag
+	(*Renewed)(nil),                  // 48: mortise.node.v1.Renewed
+	(*TagResult)(nil),                // 49: mortise.node.v1.TagResult
+	(*LossHint)(nil),                 // 50: mortise.node.v1.LossHint
+	(*QuotaSubject)(nil),             // 51: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),         // 52: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),            // 53: mortise.node.v1.AccountReport
+	(*SessionReport)(nil),            // 54: mortise.node.v1.SessionReport
+	(*Traffic)(nil),                  // 55: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),        // 56: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),             // 57: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),              // 58: mortise.node.v1.RaftRequest
+	(*Position)(nil),                 // 59: mortise.node.v1.Position
+	(*Positions)(nil),                // 60: mortise.node.v1.Positions
+	(*LastLeaders)(nil),              // 61: mortise.node.v1.LastLeaders
+	(*RaftHello)(nil),                // 62: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),             // 63: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),          // 64: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),           // 65: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),         // 66: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),         // 67: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),        // 68: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),            // 69: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),       // 70: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),      // 71: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),           // 72: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),          // 73: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),         // 74: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),       // 75: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),      // 76: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),        // 77: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 78: mortise.node.v1.ReportExitResponse
+	(*ReportRefusalRequest)(nil),     // 79: mortise.node.v1.ReportRefusalRequest
+	(*ReportRefusalResponse)(nil),    // 80: mortise.node.v1.ReportRefusalResponse
+	(*UpdateNodeRequest)(nil),        // 81: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 82: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),        // 83: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),       // 84: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),             // 85: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),    // 86: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),   // 87: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),        // 88: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),       // 89: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),     // 90: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),    // 91: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),              // 92: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),             // 93: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                // 94: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 95: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 96: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 97: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 98: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 99: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 100: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 101: mortise.node.v1.InitPlan
+	nil,                              // 102: mortise.node.v1.Positions.PeersEntry
+	nil,                              // 103: mortise.node.v1.LastLeaders.UnixMsEntry
+	(*v1.GatewayStatus)(nil),         // 104: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 105: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 106: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 107: mortise.lock.v1.Failure
+	(*v11.Holder)(nil),               // 108: mortise.lock.v1.Holder
+	(v11.Mode)(0),                    // 109: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 110: mortise.lock.v1.LostReason
+	(*v11.Pool)(nil),                 // 111: mortise.lock.v1.Pool
+	(v11.ListOrder)(0),               // 112: mortise.lock.v1.ListOrder
+	(*v11.DescribeResponse)(nil),     // 113: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 114: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 115: mortise.lock.v1.ForceReleaseResponse
+	(*v11.SetLimitResponse)(nil),     // 116: mortise.lock.v1.SetLimitResponse
+	(*v11.TakeOverResponse)(nil),     // 117: mortise.lock.v1.TakeOverResponse
+	(*v11.LostHold)(nil),             // 118: mortise.lock.v1.LostHold
+	(*v11.Reservation)(nil),          // 119: mortise.lock.v1.Reservation
+	(*v1.Selector)(nil),              // 120: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 121: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 122: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 123: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 124: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 125: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 126: mortise.placement.v1.NodeStatus
+	(*v1.Lineage)(nil),               // 127: mortise.placement.v1.Lineage
+	(*v1.Refusal)(nil),               // 128: mortise.placement.v1.Refusal
+	(*v1.UpdateNodeCommand)(nil),     // 129: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 130: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 131: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 132: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	103, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	104, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	104, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	105, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	44,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	105, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	45,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	106, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	29,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	47,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	49,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
+	30,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	48,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	50,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
 	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	106, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	107, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	14,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	15,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
 	16,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
 	18,  // 15: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
 	19,  // 16: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	24,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	25,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	26,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	27,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	28,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	38,  // 22: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
+	25,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	26,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	27,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	28,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	29,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	39,  // 22: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
 	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	21,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	22,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
 	17,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
 	20,  // 26: mortise.node.v1.Request.take_over:type_name -> mortise.node.v1.TakeOver
-	22,  // 27: mortise.node.v1.Request.find_free:type_name -> mortise.node.v1.FindFree
-	107, // 28: mortise.node.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
-	13,  // 29: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 30: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	108, // 31: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	13,  // 32: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 33: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	13,  // 34: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 35: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	13,  // 36: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
-	109, // 37: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	110, // 38: mortise.node.v1.FindFree.pool:type_name -> mortise.lock.v1.Pool
-	111, // 39: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
-	106, // 40: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	8,   // 41: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	32,  // 42: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	30,  // 43: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	112, // 44: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	36,  // 45: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	37,  // 46: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	113, // 47: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	114, // 48: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	42,  // 49: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	31,  // 50: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	40,  // 51: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
-	12,  // 52: mortise.node.v1.Response.fast:type_name -> mortise.node.v1.FastResult
-	115, // 53: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	116, // 54: mortise.node.v1.Response.take_over:type_name -> mortise.lock.v1.TakeOverResponse
-	23,  // 55: mortise.node.v1.Response.find_free:type_name -> mortise.node.v1.FindFreeResult
-	117, // 56: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	33,  // 57: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
-	34,  // 58: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
-	35,  // 59: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	118, // 60: mortise.node.v1.Granted.reservation:type_name -> mortise.lock.v1.Reservation
-	107, // 61: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
-	118, // 62: mortise.node.v1.Waiting.reservation:type_name -> mortise.lock.v1.Reservation
-	0,   // 63: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	107, // 64: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	118, // 65: mortise.node.v1.Ended.reservation:type_name -> mortise.lock.v1.Reservation
-	112, // 66: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	119, // 67: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	41,  // 68: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	8,   // 69: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 70: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
-	120, // 71: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
-	121, // 72: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
-	109, // 73: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
-	39,  // 74: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
-	120, // 75: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
-	43,  // 76: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	45,  // 77: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	46,  // 78: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
-	8,   // 79: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	48,  // 80: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	122, // 81: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	123, // 82: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	52,  // 83: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	54,  // 84: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	50,  // 85: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	53,  // 86: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	50,  // 87: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	56,  // 88: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	50,  // 89: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	54,  // 90: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	61,  // 91: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	58,  // 92: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	101, // 93: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	102, // 94: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
-	58,  // 95: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	58,  // 96: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	58,  // 97: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	64,  // 98: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	124, // 99: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	119, // 100: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	125, // 101: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	126, // 102: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
-	127, // 103: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
-	128, // 104: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	129, // 105: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	84,  // 106: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	130, // 107: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	119, // 108: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	119, // 109: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	94,  // 110: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	95,  // 111: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	93,  // 112: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	96,  // 113: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 114: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	94,  // 115: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	97,  // 116: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	131, // 117: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	124, // 118: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	124, // 119: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	58,  // 120: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	5,   // 121: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	51,  // 122: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 123: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	57,  // 124: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	63,  // 125: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	66,  // 126: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	68,  // 127: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	69,  // 128: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	72,  // 129: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	74,  // 130: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	76,  // 131: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	78,  // 132: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
-	80,  // 133: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	82,  // 134: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	85,  // 135: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	87,  // 136: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	89,  // 137: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	91,  // 138: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	98,  // 139: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 140: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	55,  // 141: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 142: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	62,  // 143: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	65,  // 144: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	67,  // 145: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	71,  // 146: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	70,  // 147: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	73,  // 148: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	75,  // 149: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	77,  // 150: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	79,  // 151: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
-	81,  // 152: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	83,  // 153: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	86,  // 154: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	88,  // 155: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	90,  // 156: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	92,  // 157: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	99,  // 158: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	140, // [140:159] is the sub-list for method output_type
-	121, // [121:140] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	23,  // 27: mortise.node.v1.Request.find_free:type_name -> mortise.node.v1.FindFree
+	21,  // 28: mortise.node.v1.Request.check_limits:type_name -> mortise.node.v1.CheckLimits
+	108, // 29: mortise.node.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
+	13,  // 30: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 31: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	109, // 32: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	13,  // 33: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 34: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	13,  // 35: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 36: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	13,  // 37: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
+	110, // 38: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	111, // 39: mortise.node.v1.FindFree.pool:type_name -> mortise.lock.v1.Pool
+	112, // 40: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
+	107, // 41: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	8,   // 42: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	33,  // 43: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	31,  // 44: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	113, // 45: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	37,  // 46: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	38,  // 47: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	114, // 48: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	115, // 49: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	43,  // 50: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	32,  // 51: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	41,  // 52: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
+	12,  // 53: mortise.node.v1.Response.fast:type_name -> mortise.node.v1.FastResult
+	116, // 54: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	117, // 55: mortise.node.v1.Response.take_over:type_name -> mortise.lock.v1.TakeOverResponse
+	24,  // 56: mortise.node.v1.Response.find_free:type_name -> mortise.node.v1.FindFreeResult
+	118, // 57: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	34,  // 58: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
+	35,  // 59: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
+	36,  // 60: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
+	119, // 61: mortise.node.v1.Granted.reservation:type_name -> mortise.lock.v1.Reservation
+	108, // 62: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	119, // 63: mortise.node.v1.Waiting.reservation:type_name -> mortise.lock.v1.Reservation
+	0,   // 64: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
+	108, // 65: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	119, // 66: mortise.node.v1.Ended.reservation:type_name -> mortise.lock.v1.Reservation
+	113, // 67: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	120, // 68: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	42,  // 69: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 70: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 71: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
+	121, // 72: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	122, // 73: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	110, // 74: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	40,  // 75: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
+	121, // 76: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
+	44,  // 77: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	46,  // 78: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	47,  // 79: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 80: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	49,  // 81: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	123, // 82: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	124, // 83: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	53,  // 84: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	55,  // 85: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	51,  // 86: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	54,  // 87: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	51,  // 88: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	57,  // 89: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	51,  // 90: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	55,  // 91: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	62,  // 92: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	59,  // 93: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	102, // 94: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	103, // 95: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
+	59,  // 96: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	59,  // 97: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	59,  // 98: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	65,  // 99: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	125, // 100: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	120, // 101: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	126, // 102: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	127, // 103: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
+	128, // 104: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
+	129, // 105: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	130, // 106: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	85,  // 107: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	131, // 108: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	120, // 109: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	120, // 110: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	95,  // 111: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	96,  // 112: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	94,  // 113: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	97,  // 114: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 115: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	95,  // 116: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	98,  // 117: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	132, // 118: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	125, // 119: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	125, // 120: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	59,  // 121: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 122: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	52,  // 123: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 124: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	58,  // 125: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	64,  // 126: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	67,  // 127: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	69,  // 128: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	70,  // 129: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	73,  // 130: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	75,  // 131: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	77,  // 132: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	79,  // 133: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
+	81,  // 134: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	83,  // 135: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	86,  // 136: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	88,  // 137: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	90,  // 138: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	92,  // 139: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	99,  // 140: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 141: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	56,  // 142: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 143: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	63,  // 144: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	66,  // 145: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	68,  // 146: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	72,  // 147: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	71,  // 148: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	74,  // 149: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	76,  // 150: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	78,  // 151: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	80,  // 152: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
+	82,  // 153: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	84,  // 154: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	87,  // 155: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	89,  // 156: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	91,  // 157: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	93,  // 158: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	100, // 159: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	141, // [141:160] is the sub-list for method output_type
+	122, // [122:141] is the sub-list for method input_type
+	122, // [122:122] is the sub-list for extension type_name
+	122, // [122:122] is the sub-list for extension extendee
+	0,   // [0:122] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8614,8 +8703,9 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_SetMinHold)(nil),
 		(*Request_TakeOver)(nil),
 		(*Request_FindFree)(nil),
+		(*Request_CheckLimits)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[27].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[28].OneofWrappers = []any{
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
 		(*Response_Describe)(nil),
@@ -8631,21 +8721,21 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_TakeOver)(nil),
 		(*Response_FindFree)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[30].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[31].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[54].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[68].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[71].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[55].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[69].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   101,
+			NumMessages:   102,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -45,6 +45,8 @@ const (
 	SettingKind_SETTING_KIND_REVOKED_TOKEN       SettingKind = 11
 	// "ISSUER CLAIM=VALUE" for an element of Revoked.oidc, with % and = in CLAIM percent-encoded.
 	SettingKind_SETTING_KIND_REVOKED_CLAIM SettingKind = 12
+	// The pattern of a limit.
+	SettingKind_SETTING_KIND_LIMIT SettingKind = 13
 )
 
 // Enum value maps for SettingKind.
@@ -63,6 +65,7 @@ var (
 		10: "SETTING_KIND_REVOKED_CERTIFICATE",
 		11: "SETTING_KIND_REVOKED_TOKEN",
 		12: "SETTING_KIND_REVOKED_CLAIM",
+		13: "SETTING_KIND_LIMIT",
 	}
 	SettingKind_value = map[string]int32{
 		"SETTING_KIND_UNSPECIFIED":         0,
@@ -78,6 +81,7 @@ var (
 		"SETTING_KIND_REVOKED_CERTIFICATE": 10,
 		"SETTING_KIND_REVOKED_TOKEN":       11,
 		"SETTING_KIND_REVOKED_CLAIM":       12,
+		"SETTING_KIND_LIMIT":               13,
 	}
 )
 
@@ -504,8 +508,10 @@ type Map struct {
 	// Settings.version after the last change of an issuer, the deny list, an identity that administers the cluster,
 	// or the SANs, claims or order of the identities that precede an admin.
 	AdminsVersion uint64 `protobuf:"varint,143,opt,name=admins_version,json=adminsVersion,proto3" json:"admins_version,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The generation of the last change of the limits that apply to locks, or 0 if there has been none.
+	LimitsGeneration uint64 `protobuf:"varint,144,opt,name=limits_generation,json=limitsGeneration,proto3" json:"limits_generation,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Map) Reset() {
@@ -706,6 +712,13 @@ func (x *Map) GetAdminsVersion() uint64 {
 	return 0
 }
 
+func (x *Map) GetLimitsGeneration() uint64 {
+	if x != nil {
+		return x.LimitsGeneration
+	}
+	return 0
+}
+
 // Team names the settings that one team's file describes.
 type Team struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -814,7 +827,7 @@ func (x *SettingKey) GetName() string {
 	return ""
 }
 
-// Setting is the unit in which admins change the policy, quotas, pins, strict-only patterns and teams.
+// Setting is the unit in which admins change the policy, quotas, limits, pins, strict-only patterns and teams.
 type Setting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   *SettingKey            `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -829,6 +842,7 @@ type Setting struct {
 	//	*Setting_Pin
 	//	*Setting_Claim
 	//	*Setting_Listed
+	//	*Setting_Limit
 	Value isSetting_Value `protobuf_oneof:"value"`
 	// The place of an identity in the policy: the name of the next identity, or "" for the end. If unset, an existing
 	// identity keeps its place, and a new identity is appended.
@@ -944,6 +958,15 @@ func (x *Setting) GetListed() bool {
 	return false
 }
 
+func (x *Setting) GetLimit() *Limit {
+	if x != nil {
+		if x, ok := x.Value.(*Setting_Limit); ok {
+			return x.Limit
+		}
+	}
+	return nil
+}
+
 func (x *Setting) GetBefore() string {
 	if x != nil && x.Before != nil {
 		return *x.Before
@@ -986,6 +1009,10 @@ type Setting_Listed struct {
 	Listed bool `protobuf:"varint,8,opt,name=listed,proto3,oneof"`
 }
 
+type Setting_Limit struct {
+	Limit *Limit `protobuf:"bytes,10,opt,name=limit,proto3,oneof"`
+}
+
 func (*Setting_Team) isSetting_Value() {}
 
 func (*Setting_Issuer) isSetting_Value() {}
@@ -999,6 +1026,8 @@ func (*Setting_Pin) isSetting_Value() {}
 func (*Setting_Claim) isSetting_Value() {}
 
 func (*Setting_Listed) isSetting_Value() {}
+
+func (*Setting_Limit) isSetting_Value() {}
 
 // SettingsChange records a command that changed settings.
 type SettingsChange struct {
@@ -1188,10 +1217,12 @@ type Settings struct {
 	Version    uint64      `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	StrictOnly *StrictOnly `protobuf:"bytes,2,opt,name=strict_only,json=strictOnly,proto3" json:"strict_only,omitempty"`
 	// The access policy. Gateways return it only to admins of the cluster, from GetMap and UpdateSettings.
-	Policy        *Policy  `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`
-	Quotas        *Quotas  `protobuf:"bytes,4,opt,name=quotas,proto3" json:"quotas,omitempty"`
-	Balance       *Balance `protobuf:"bytes,5,opt,name=balance,proto3" json:"balance,omitempty"`
-	Display       *Display `protobuf:"bytes,80,opt,name=display,proto3" json:"display,omitempty"`
+	Policy  *Policy  `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`
+	Quotas  *Quotas  `protobuf:"bytes,4,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	Balance *Balance `protobuf:"bytes,5,opt,name=balance,proto3" json:"balance,omitempty"`
+	Display *Display `protobuf:"bytes,80,opt,name=display,proto3" json:"display,omitempty"`
+	// From cluster version 3.
+	Limits        *Limits `protobuf:"bytes,81,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1268,6 +1299,214 @@ func (x *Settings) GetDisplay() *Display {
 	return nil
 }
 
+func (x *Settings) GetLimits() *Limits {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// Limits has the limits of counted locks.
+type Limits struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 8,192, with distinct patterns.
+	Limits        []*Limit `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Limits) Reset() {
+	*x = Limits{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Limits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Limits) ProtoMessage() {}
+
+func (x *Limits) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Limits.ProtoReflect.Descriptor instead.
+func (*Limits) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Limits) GetLimits() []*Limit {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// Limit is the limit of each counted lock that matches a pattern. The most specific pattern applies.
+type Limit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A lock's name, or a prefix followed by *.
+	Pattern string `protobuf:"bytes,1,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// 0 to 1,048,576.
+	Permits uint32 `protobuf:"varint,2,opt,name=permits,proto3" json:"permits,omitempty"`
+	// The limit was set with the verb force. It does not apply where a limit of a team matches.
+	Forced        bool `protobuf:"varint,3,opt,name=forced,proto3" json:"forced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Limit) Reset() {
+	*x = Limit{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Limit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Limit) ProtoMessage() {}
+
+func (x *Limit) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Limit.ProtoReflect.Descriptor instead.
+func (*Limit) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Limit) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *Limit) GetPermits() uint32 {
+	if x != nil {
+		return x.Permits
+	}
+	return 0
+}
+
+func (x *Limit) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
+}
+
+// AwaitLimitsRequest is a call that a gateway makes of its own core. It waits until the counted locks of all shards
+// have the limits of a map of at least this generation.
+type AwaitLimitsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AwaitLimitsRequest) Reset() {
+	*x = AwaitLimitsRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AwaitLimitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AwaitLimitsRequest) ProtoMessage() {}
+
+func (x *AwaitLimitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AwaitLimitsRequest.ProtoReflect.Descriptor instead.
+func (*AwaitLimitsRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AwaitLimitsRequest) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+type AwaitLimitsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The shards that have not confirmed the limits before the call's deadline, ascending.
+	PendingShards []uint32 `protobuf:"varint,1,rep,packed,name=pending_shards,json=pendingShards,proto3" json:"pending_shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AwaitLimitsResponse) Reset() {
+	*x = AwaitLimitsResponse{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AwaitLimitsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AwaitLimitsResponse) ProtoMessage() {}
+
+func (x *AwaitLimitsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AwaitLimitsResponse.ProtoReflect.Descriptor instead.
+func (*AwaitLimitsResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AwaitLimitsResponse) GetPendingShards() []uint32 {
+	if x != nil {
+		return x.PendingShards
+	}
+	return nil
+}
+
 // Display is how the CLI and the console present the cluster.
 type Display struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1279,7 +1518,7 @@ type Display struct {
 
 func (x *Display) Reset() {
 	*x = Display{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1530,7 @@ func (x *Display) String() string {
 func (*Display) ProtoMessage() {}
 
 func (x *Display) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1543,7 @@ func (x *Display) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Display.ProtoReflect.Descriptor instead.
 func (*Display) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Display) GetName() string {
@@ -1326,7 +1565,7 @@ type StrictOnly struct {
 
 func (x *StrictOnly) Reset() {
 	*x = StrictOnly{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1577,7 @@ func (x *StrictOnly) String() string {
 func (*StrictOnly) ProtoMessage() {}
 
 func (x *StrictOnly) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1590,7 @@ func (x *StrictOnly) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StrictOnly.ProtoReflect.Descriptor instead.
 func (*StrictOnly) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StrictOnly) GetPatterns() []string {
@@ -1389,7 +1628,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1640,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1653,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1513,7 +1752,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1525,7 +1764,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1538,7 +1777,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Operator) GetId() uint64 {
@@ -1635,7 +1874,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1886,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1899,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -1765,7 +2004,7 @@ type Balance struct {
 
 func (x *Balance) Reset() {
 	*x = Balance{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1777,7 +2016,7 @@ func (x *Balance) String() string {
 func (*Balance) ProtoMessage() {}
 
 func (x *Balance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1790,7 +2029,7 @@ func (x *Balance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balance.ProtoReflect.Descriptor instead.
 func (*Balance) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Balance) GetPausedBy() string {
@@ -1860,7 +2099,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +2111,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +2124,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -1959,7 +2198,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2210,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2223,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Assignment) GetId() uint64 {
@@ -2015,7 +2254,7 @@ type Selector struct {
 
 func (x *Selector) Reset() {
 	*x = Selector{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2027,7 +2266,7 @@ func (x *Selector) String() string {
 func (*Selector) ProtoMessage() {}
 
 func (x *Selector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2040,7 +2279,7 @@ func (x *Selector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Selector.ProtoReflect.Descriptor instead.
 func (*Selector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Selector) GetPrefix() string {
@@ -2086,7 +2325,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2098,7 +2337,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2350,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Replica) GetId() uint64 {
@@ -2169,7 +2408,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2420,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2433,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Pin) GetPrefix() string {
@@ -2278,7 +2517,7 @@ type SetPinRequest struct {
 
 func (x *SetPinRequest) Reset() {
 	*x = SetPinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2529,7 @@ func (x *SetPinRequest) String() string {
 func (*SetPinRequest) ProtoMessage() {}
 
 func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2542,7 @@ func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinRequest.ProtoReflect.Descriptor instead.
 func (*SetPinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetPinRequest) GetPrefix() string {
@@ -2371,7 +2610,7 @@ type Fallbacks struct {
 
 func (x *Fallbacks) Reset() {
 	*x = Fallbacks{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2383,7 +2622,7 @@ func (x *Fallbacks) String() string {
 func (*Fallbacks) ProtoMessage() {}
 
 func (x *Fallbacks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2396,7 +2635,7 @@ func (x *Fallbacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fallbacks.ProtoReflect.Descriptor instead.
 func (*Fallbacks) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Fallbacks) GetRegions() []string {
@@ -2417,7 +2656,7 @@ type SetPinResponse struct {
 
 func (x *SetPinResponse) Reset() {
 	*x = SetPinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2429,7 +2668,7 @@ func (x *SetPinResponse) String() string {
 func (*SetPinResponse) ProtoMessage() {}
 
 func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2442,7 +2681,7 @@ func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinResponse.ProtoReflect.Descriptor instead.
 func (*SetPinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetPinResponse) GetMapGeneration() uint64 {
@@ -2473,7 +2712,7 @@ type RemovePinRequest struct {
 
 func (x *RemovePinRequest) Reset() {
 	*x = RemovePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2485,7 +2724,7 @@ func (x *RemovePinRequest) String() string {
 func (*RemovePinRequest) ProtoMessage() {}
 
 func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2498,7 +2737,7 @@ func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinRequest.ProtoReflect.Descriptor instead.
 func (*RemovePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemovePinRequest) GetPrefix() string {
@@ -2539,7 +2778,7 @@ type RemovePinResponse struct {
 
 func (x *RemovePinResponse) Reset() {
 	*x = RemovePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2790,7 @@ func (x *RemovePinResponse) String() string {
 func (*RemovePinResponse) ProtoMessage() {}
 
 func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2803,7 @@ func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinResponse.ProtoReflect.Descriptor instead.
 func (*RemovePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemovePinResponse) GetMapGeneration() uint64 {
@@ -2597,7 +2836,7 @@ type PromotePinRequest struct {
 
 func (x *PromotePinRequest) Reset() {
 	*x = PromotePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2848,7 @@ func (x *PromotePinRequest) String() string {
 func (*PromotePinRequest) ProtoMessage() {}
 
 func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2861,7 @@ func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinRequest.ProtoReflect.Descriptor instead.
 func (*PromotePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PromotePinRequest) GetPrefix() string {
@@ -2666,7 +2905,7 @@ type PromotePinResponse struct {
 
 func (x *PromotePinResponse) Reset() {
 	*x = PromotePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2917,7 @@ func (x *PromotePinResponse) String() string {
 func (*PromotePinResponse) ProtoMessage() {}
 
 func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2930,7 @@ func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinResponse.ProtoReflect.Descriptor instead.
 func (*PromotePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PromotePinResponse) GetMapGeneration() uint64 {
@@ -2728,7 +2967,7 @@ type RemoveRegionRequest struct {
 
 func (x *RemoveRegionRequest) Reset() {
 	*x = RemoveRegionRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2740,7 +2979,7 @@ func (x *RemoveRegionRequest) String() string {
 func (*RemoveRegionRequest) ProtoMessage() {}
 
 func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2753,7 +2992,7 @@ func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRegionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveRegionRequest) GetRegion() string {
@@ -2787,7 +3026,7 @@ type RemoveRegionResponse struct {
 
 func (x *RemoveRegionResponse) Reset() {
 	*x = RemoveRegionResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2799,7 +3038,7 @@ func (x *RemoveRegionResponse) String() string {
 func (*RemoveRegionResponse) ProtoMessage() {}
 
 func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2812,7 +3051,7 @@ func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRegionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RemoveRegionResponse) GetMapGeneration() uint64 {
@@ -2836,7 +3075,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2848,7 +3087,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2861,7 +3100,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FinalizeUpgradeRequest) GetVersion() uint32 {
@@ -2894,7 +3133,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +3145,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3158,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FinalizeUpgradeResponse) GetMapGeneration() uint64 {
@@ -2937,7 +3176,7 @@ type ExportClusterRequest struct {
 
 func (x *ExportClusterRequest) Reset() {
 	*x = ExportClusterRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3188,7 @@ func (x *ExportClusterRequest) String() string {
 func (*ExportClusterRequest) ProtoMessage() {}
 
 func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3201,7 @@ func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 type ExportClusterResponse struct {
@@ -2976,7 +3215,7 @@ type ExportClusterResponse struct {
 
 func (x *ExportClusterResponse) Reset() {
 	*x = ExportClusterResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2988,7 +3227,7 @@ func (x *ExportClusterResponse) String() string {
 func (*ExportClusterResponse) ProtoMessage() {}
 
 func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3001,7 +3240,7 @@ func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ExportClusterResponse) GetExport() *ClusterExport {
@@ -3038,7 +3277,7 @@ type ClusterExport struct {
 
 func (x *ClusterExport) Reset() {
 	*x = ClusterExport{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3289,7 @@ func (x *ClusterExport) String() string {
 func (*ClusterExport) ProtoMessage() {}
 
 func (x *ClusterExport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3302,7 @@ func (x *ClusterExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterExport.ProtoReflect.Descriptor instead.
 func (*ClusterExport) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ClusterExport) GetClusterId() string {
@@ -3149,7 +3388,7 @@ type Rehoming struct {
 
 func (x *Rehoming) Reset() {
 	*x = Rehoming{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3400,7 @@ func (x *Rehoming) String() string {
 func (*Rehoming) ProtoMessage() {}
 
 func (x *Rehoming) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3413,7 @@ func (x *Rehoming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rehoming.ProtoReflect.Descriptor instead.
 func (*Rehoming) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Rehoming) GetNames() uint64 {
@@ -3248,7 +3487,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3260,7 +3499,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3273,7 +3512,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 type ListPinsResponse struct {
@@ -3292,7 +3531,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3304,7 +3543,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3317,7 +3556,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinStatus {
@@ -3359,7 +3598,7 @@ type PinStatus struct {
 
 func (x *PinStatus) Reset() {
 	*x = PinStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3371,7 +3610,7 @@ func (x *PinStatus) String() string {
 func (*PinStatus) ProtoMessage() {}
 
 func (x *PinStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3384,7 +3623,7 @@ func (x *PinStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinStatus.ProtoReflect.Descriptor instead.
 func (*PinStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PinStatus) GetPin() *Pin {
@@ -3416,7 +3655,7 @@ type PrefixCallers struct {
 
 func (x *PrefixCallers) Reset() {
 	*x = PrefixCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3667,7 @@ func (x *PrefixCallers) String() string {
 func (*PrefixCallers) ProtoMessage() {}
 
 func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +3680,7 @@ func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixCallers.ProtoReflect.Descriptor instead.
 func (*PrefixCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PrefixCallers) GetPrefix() string {
@@ -3481,7 +3720,7 @@ type RegionCallers struct {
 
 func (x *RegionCallers) Reset() {
 	*x = RegionCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3732,7 @@ func (x *RegionCallers) String() string {
 func (*RegionCallers) ProtoMessage() {}
 
 func (x *RegionCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3745,7 @@ func (x *RegionCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionCallers.ProtoReflect.Descriptor instead.
 func (*RegionCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RegionCallers) GetRegion() string {
@@ -3563,7 +3802,7 @@ type PinSuggestion struct {
 
 func (x *PinSuggestion) Reset() {
 	*x = PinSuggestion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3814,7 @@ func (x *PinSuggestion) String() string {
 func (*PinSuggestion) ProtoMessage() {}
 
 func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3827,7 @@ func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinSuggestion.ProtoReflect.Descriptor instead.
 func (*PinSuggestion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PinSuggestion) GetPrefix() string {
@@ -3659,7 +3898,7 @@ type RegionPairRTT struct {
 
 func (x *RegionPairRTT) Reset() {
 	*x = RegionPairRTT{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3910,7 @@ func (x *RegionPairRTT) String() string {
 func (*RegionPairRTT) ProtoMessage() {}
 
 func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3923,7 @@ func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
 func (*RegionPairRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RegionPairRTT) GetFromRegion() string {
@@ -3721,7 +3960,7 @@ type RecoverShardsRequest struct {
 
 func (x *RecoverShardsRequest) Reset() {
 	*x = RecoverShardsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3972,7 @@ func (x *RecoverShardsRequest) String() string {
 func (*RecoverShardsRequest) ProtoMessage() {}
 
 func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3985,7 @@ func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverShardsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
@@ -3781,7 +4020,7 @@ type Survivor struct {
 
 func (x *Survivor) Reset() {
 	*x = Survivor{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +4032,7 @@ func (x *Survivor) String() string {
 func (*Survivor) ProtoMessage() {}
 
 func (x *Survivor) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +4045,7 @@ func (x *Survivor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivor.ProtoReflect.Descriptor instead.
 func (*Survivor) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Survivor) GetShard() uint32 {
@@ -3833,7 +4072,7 @@ type RecoverShardsResponse struct {
 
 func (x *RecoverShardsResponse) Reset() {
 	*x = RecoverShardsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +4084,7 @@ func (x *RecoverShardsResponse) String() string {
 func (*RecoverShardsResponse) ProtoMessage() {}
 
 func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +4097,7 @@ func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverShardsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
@@ -3886,7 +4125,7 @@ type StartMigrationRequest struct {
 
 func (x *StartMigrationRequest) Reset() {
 	*x = StartMigrationRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3898,7 +4137,7 @@ func (x *StartMigrationRequest) String() string {
 func (*StartMigrationRequest) ProtoMessage() {}
 
 func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3911,7 +4150,7 @@ func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
 func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
@@ -3999,7 +4238,7 @@ type SplitShard struct {
 
 func (x *SplitShard) Reset() {
 	*x = SplitShard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4250,7 @@ func (x *SplitShard) String() string {
 func (*SplitShard) ProtoMessage() {}
 
 func (x *SplitShard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4263,7 @@ func (x *SplitShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShard.ProtoReflect.Descriptor instead.
 func (*SplitShard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SplitShard) GetShard() uint32 {
@@ -4059,7 +4298,7 @@ type MergeShards struct {
 
 func (x *MergeShards) Reset() {
 	*x = MergeShards{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4071,7 +4310,7 @@ func (x *MergeShards) String() string {
 func (*MergeShards) ProtoMessage() {}
 
 func (x *MergeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4084,7 +4323,7 @@ func (x *MergeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShards.ProtoReflect.Descriptor instead.
 func (*MergeShards) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *MergeShards) GetFromShard() uint32 {
@@ -4111,7 +4350,7 @@ type IsolateName struct {
 
 func (x *IsolateName) Reset() {
 	*x = IsolateName{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4123,7 +4362,7 @@ func (x *IsolateName) String() string {
 func (*IsolateName) ProtoMessage() {}
 
 func (x *IsolateName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4136,7 +4375,7 @@ func (x *IsolateName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IsolateName.ProtoReflect.Descriptor instead.
 func (*IsolateName) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *IsolateName) GetName() string {
@@ -4156,7 +4395,7 @@ type StartMigrationResponse struct {
 
 func (x *StartMigrationResponse) Reset() {
 	*x = StartMigrationResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4407,7 @@ func (x *StartMigrationResponse) String() string {
 func (*StartMigrationResponse) ProtoMessage() {}
 
 func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4420,7 @@ func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
 func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StartMigrationResponse) GetMigration() *Migration {
@@ -4214,7 +4453,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4465,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4478,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *InitRequest) GetNodes() uint32 {
@@ -4293,7 +4532,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4305,7 +4544,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4318,7 +4557,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *InitResponse) GetMap() *Map {
@@ -4339,7 +4578,7 @@ type GetMapRequest struct {
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4351,7 +4590,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4364,7 +4603,7 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetMapRequest) GetLatest() bool {
@@ -4388,7 +4627,7 @@ type GetMapResponse struct {
 
 func (x *GetMapResponse) Reset() {
 	*x = GetMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4639,7 @@ func (x *GetMapResponse) String() string {
 func (*GetMapResponse) ProtoMessage() {}
 
 func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4652,7 @@ func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapResponse.ProtoReflect.Descriptor instead.
 func (*GetMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetMapResponse) GetMap() *Map {
@@ -4447,7 +4686,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4459,7 +4698,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4472,7 +4711,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WatchMapRequest) GetAfterGeneration() uint64 {
@@ -4491,7 +4730,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4503,7 +4742,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4516,7 +4755,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WatchMapResponse) GetMap() *Map {
@@ -4534,7 +4773,7 @@ type ClusterStatusRequest struct {
 
 func (x *ClusterStatusRequest) Reset() {
 	*x = ClusterStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4785,7 @@ func (x *ClusterStatusRequest) String() string {
 func (*ClusterStatusRequest) ProtoMessage() {}
 
 func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4798,7 @@ func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 type ClusterStatusResponse struct {
@@ -4582,7 +4821,7 @@ type ClusterStatusResponse struct {
 
 func (x *ClusterStatusResponse) Reset() {
 	*x = ClusterStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4594,7 +4833,7 @@ func (x *ClusterStatusResponse) String() string {
 func (*ClusterStatusResponse) ProtoMessage() {}
 
 func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4607,7 +4846,7 @@ func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*ClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ClusterStatusResponse) GetMap() *Map {
@@ -4699,7 +4938,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4711,7 +4950,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4724,7 +4963,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Health) GetRegion() string {
@@ -4855,7 +5094,7 @@ type ShardHealth struct {
 
 func (x *ShardHealth) Reset() {
 	*x = ShardHealth{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4867,7 +5106,7 @@ func (x *ShardHealth) String() string {
 func (*ShardHealth) ProtoMessage() {}
 
 func (x *ShardHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4880,7 +5119,7 @@ func (x *ShardHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
 func (*ShardHealth) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ShardHealth) GetShard() uint32 {
@@ -4986,7 +5225,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4998,7 +5237,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5011,7 +5250,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -5271,7 +5510,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5283,7 +5522,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5296,7 +5535,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Quarantine) GetPath() string {
@@ -5325,7 +5564,7 @@ type GatewayVersion struct {
 
 func (x *GatewayVersion) Reset() {
 	*x = GatewayVersion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5337,7 +5576,7 @@ func (x *GatewayVersion) String() string {
 func (*GatewayVersion) ProtoMessage() {}
 
 func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5350,7 +5589,7 @@ func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayVersion.ProtoReflect.Descriptor instead.
 func (*GatewayVersion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GatewayVersion) GetName() string {
@@ -5410,7 +5649,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5661,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5674,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -5593,7 +5832,7 @@ type VoterProgress struct {
 
 func (x *VoterProgress) Reset() {
 	*x = VoterProgress{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5605,7 +5844,7 @@ func (x *VoterProgress) String() string {
 func (*VoterProgress) ProtoMessage() {}
 
 func (x *VoterProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5618,7 +5857,7 @@ func (x *VoterProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
 func (*VoterProgress) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *VoterProgress) GetReplica() uint64 {
@@ -5659,7 +5898,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5671,7 +5910,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5684,7 +5923,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -5710,7 +5949,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5722,7 +5961,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5735,7 +5974,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -5755,7 +5994,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5767,7 +6006,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5780,7 +6019,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PlacementStatusRequest) GetExplainLeaders() bool {
@@ -5820,7 +6059,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +6071,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +6084,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -5942,7 +6181,7 @@ type MigrationStatus struct {
 
 func (x *MigrationStatus) Reset() {
 	*x = MigrationStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5954,7 +6193,7 @@ func (x *MigrationStatus) String() string {
 func (*MigrationStatus) ProtoMessage() {}
 
 func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5967,7 +6206,7 @@ func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
 func (*MigrationStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MigrationStatus) GetMigration() *Migration {
@@ -6025,7 +6264,7 @@ type OperatorStatus struct {
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6037,7 +6276,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6050,7 +6289,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -6116,7 +6355,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6128,7 +6367,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6141,7 +6380,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -6196,7 +6435,7 @@ type NodePlacement struct {
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6208,7 +6447,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6221,7 +6460,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -6297,7 +6536,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6309,7 +6548,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6322,7 +6561,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -6348,7 +6587,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6599,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6612,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -6419,7 +6658,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6431,7 +6670,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6444,7 +6683,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -6489,7 +6728,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6501,7 +6740,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6514,7 +6753,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -6561,7 +6800,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6573,7 +6812,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6586,7 +6825,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -6647,7 +6886,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6659,7 +6898,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6672,7 +6911,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *NameLoad) GetName() string {
@@ -6746,7 +6985,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6758,7 +6997,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6771,7 +7010,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -6812,7 +7051,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6824,7 +7063,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6837,7 +7076,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -6866,7 +7105,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6878,7 +7117,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6891,7 +7130,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *UpdateSettingsRequest) GetSettings() *Settings {
@@ -6943,7 +7182,7 @@ type UpdateSettingsResponse struct {
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6955,7 +7194,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6968,7 +7207,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *UpdateSettingsResponse) GetSettings() *Settings {
@@ -7015,7 +7254,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7027,7 +7266,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7040,7 +7279,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ChangeSettingsRequest) GetEdits() []*SettingEdit {
@@ -7100,7 +7339,7 @@ type SettingEdit struct {
 
 func (x *SettingEdit) Reset() {
 	*x = SettingEdit{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7112,7 +7351,7 @@ func (x *SettingEdit) String() string {
 func (*SettingEdit) ProtoMessage() {}
 
 func (x *SettingEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7125,7 +7364,7 @@ func (x *SettingEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingEdit.ProtoReflect.Descriptor instead.
 func (*SettingEdit) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SettingEdit) GetSetting() *Setting {
@@ -7163,13 +7402,15 @@ type ChangeSettingsResponse struct {
 	Moves *Rehoming `protobuf:"bytes,5,opt,name=moves,proto3" json:"moves,omitempty"`
 	// As in UpdateSettingsResponse.
 	RemainingSuperusers []string `protobuf:"bytes,6,rep,name=remaining_superusers,json=remainingSuperusers,proto3" json:"remaining_superusers,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// After an edit of a limit: the shards that may still grant under the previous limits, ascending.
+	PendingShards []uint32 `protobuf:"varint,7,rep,packed,name=pending_shards,json=pendingShards,proto3" json:"pending_shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7181,7 +7422,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7194,7 +7435,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ChangeSettingsResponse) GetMapGeneration() uint64 {
@@ -7239,6 +7480,13 @@ func (x *ChangeSettingsResponse) GetRemainingSuperusers() []string {
 	return nil
 }
 
+func (x *ChangeSettingsResponse) GetPendingShards() []uint32 {
+	if x != nil {
+		return x.PendingShards
+	}
+	return nil
+}
+
 type MoveReplicaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Shard    uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -7254,7 +7502,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7266,7 +7514,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7279,7 +7527,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -7327,7 +7575,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7339,7 +7587,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7352,7 +7600,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -7373,7 +7621,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7385,7 +7633,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7398,7 +7646,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -7423,7 +7671,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7435,7 +7683,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7448,7 +7696,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{91}
 }
 
 type PlanBalanceRequest struct {
@@ -7459,7 +7707,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7471,7 +7719,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7484,7 +7732,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{88}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{92}
 }
 
 type PlanBalanceResponse struct {
@@ -7503,7 +7751,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7515,7 +7763,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7528,7 +7776,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{89}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -7590,7 +7838,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7602,7 +7850,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7615,7 +7863,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{90}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -7694,7 +7942,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7706,7 +7954,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7719,7 +7967,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{91}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -7748,7 +7996,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7760,7 +8008,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7773,7 +8021,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{92}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ApplyPlanResponse) GetStarted() uint32 {
@@ -7799,7 +8047,7 @@ type VerifyShardRequest struct {
 
 func (x *VerifyShardRequest) Reset() {
 	*x = VerifyShardRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7811,7 +8059,7 @@ func (x *VerifyShardRequest) String() string {
 func (*VerifyShardRequest) ProtoMessage() {}
 
 func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7824,7 +8072,7 @@ func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{93}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *VerifyShardRequest) GetShard() uint32 {
@@ -7850,7 +8098,7 @@ type VerifyShardResponse struct {
 
 func (x *VerifyShardResponse) Reset() {
 	*x = VerifyShardResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7862,7 +8110,7 @@ func (x *VerifyShardResponse) String() string {
 func (*VerifyShardResponse) ProtoMessage() {}
 
 func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7875,7 +8123,7 @@ func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{94}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *VerifyShardResponse) GetIndex() uint64 {
@@ -7910,7 +8158,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xb6\t\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xe4\t\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7944,7 +8192,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05teams\x18\x8c\x01 \x03(\v2\x1a.mortise.placement.v1.TeamR\x05teams\x12?\n" +
 	"\achanges\x18\x8d\x01 \x03(\v2$.mortise.placement.v1.SettingsChangeR\achanges\x12$\n" +
 	"\rchanges_since\x18\x8e\x01 \x01(\x04R\fchangesSince\x12&\n" +
-	"\x0eadmins_version\x18\x8f\x01 \x01(\x04R\radminsVersion\x1a:\n" +
+	"\x0eadmins_version\x18\x8f\x01 \x01(\x04R\radminsVersion\x12,\n" +
+	"\x11limits_generation\x18\x90\x01 \x01(\x04R\x10limitsGeneration\x1a:\n" +
 	"\fSurplusEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"P\n" +
@@ -7954,7 +8203,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"SettingKey\x125\n" +
 	"\x04kind\x18\x01 \x01(\x0e2!.mortise.placement.v1.SettingKindR\x04kind\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xce\x03\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x83\x04\n" +
 	"\aSetting\x122\n" +
 	"\x03key\x18\x01 \x01(\v2 .mortise.placement.v1.SettingKeyR\x03key\x120\n" +
 	"\x04team\x18\x02 \x01(\v2\x1a.mortise.placement.v1.TeamH\x00R\x04team\x126\n" +
@@ -7963,7 +8212,9 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05quota\x18\x05 \x01(\v2\x1b.mortise.placement.v1.QuotaH\x00R\x05quota\x12-\n" +
 	"\x03pin\x18\x06 \x01(\v2\x19.mortise.placement.v1.PinH\x00R\x03pin\x128\n" +
 	"\x05claim\x18\a \x01(\v2 .mortise.placement.v1.ClaimMatchH\x00R\x05claim\x12\x18\n" +
-	"\x06listed\x18\b \x01(\bH\x00R\x06listed\x12\x1b\n" +
+	"\x06listed\x18\b \x01(\bH\x00R\x06listed\x123\n" +
+	"\x05limit\x18\n" +
+	" \x01(\v2\x1b.mortise.placement.v1.LimitH\x00R\x05limit\x12\x1b\n" +
 	"\x06before\x18\t \x01(\tH\x01R\x06before\x88\x01\x01B\a\n" +
 	"\x05valueB\t\n" +
 	"\a_before\"\xe7\x01\n" +
@@ -7985,7 +8236,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\boperator\x18\x04 \x01(\x04R\boperator\x12=\n" +
-	"\tmigration\x18\x05 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xc5\x02\n" +
+	"\tmigration\x18\x05 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xfb\x02\n" +
 	"\bSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12A\n" +
 	"\vstrict_only\x18\x02 \x01(\v2 .mortise.placement.v1.StrictOnlyR\n" +
@@ -7993,7 +8244,20 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06policy\x18\x03 \x01(\v2\x1c.mortise.placement.v1.PolicyR\x06policy\x124\n" +
 	"\x06quotas\x18\x04 \x01(\v2\x1c.mortise.placement.v1.QuotasR\x06quotas\x127\n" +
 	"\abalance\x18\x05 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\x127\n" +
-	"\adisplay\x18P \x01(\v2\x1d.mortise.placement.v1.DisplayR\adisplay\"\x1d\n" +
+	"\adisplay\x18P \x01(\v2\x1d.mortise.placement.v1.DisplayR\adisplay\x124\n" +
+	"\x06limits\x18Q \x01(\v2\x1c.mortise.placement.v1.LimitsR\x06limits\"=\n" +
+	"\x06Limits\x123\n" +
+	"\x06limits\x18\x01 \x03(\v2\x1b.mortise.placement.v1.LimitR\x06limits\"S\n" +
+	"\x05Limit\x12\x18\n" +
+	"\apattern\x18\x01 \x01(\tR\apattern\x12\x18\n" +
+	"\apermits\x18\x02 \x01(\rR\apermits\x12\x16\n" +
+	"\x06forced\x18\x03 \x01(\bR\x06forced\"4\n" +
+	"\x12AwaitLimitsRequest\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\"<\n" +
+	"\x13AwaitLimitsResponse\x12%\n" +
+	"\x0epending_shards\x18\x01 \x03(\rR\rpendingShards\"\x1d\n" +
 	"\aDisplay\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"(\n" +
 	"\n" +
@@ -8499,14 +8763,15 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\asetting\x18\x01 \x01(\v2\x1d.mortise.placement.v1.SettingR\asetting\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\x04R\x04seen\x12\x1d\n" +
 	"\n" +
-	"check_only\x18\x03 \x01(\bR\tcheckOnly\"\x89\x02\n" +
+	"check_only\x18\x03 \x01(\bR\tcheckOnly\"\xb0\x02\n" +
 	"\x16ChangeSettingsResponse\x12%\n" +
 	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
 	"\x10settings_version\x18\x03 \x01(\x04R\x0fsettingsVersion\x12\x18\n" +
 	"\achanged\x18\x04 \x01(\bR\achanged\x124\n" +
 	"\x05moves\x18\x05 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\x121\n" +
-	"\x14remaining_superusers\x18\x06 \x03(\tR\x13remainingSuperusers\"\x8e\x01\n" +
+	"\x14remaining_superusers\x18\x06 \x03(\tR\x13remainingSuperusers\x12%\n" +
+	"\x0epending_shards\x18\a \x03(\rR\rpendingShards\"\x8e\x01\n" +
 	"\x12MoveReplicaRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
@@ -8549,7 +8814,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12=\n" +
 	"\breplicas\x18\x02 \x03(\v2!.mortise.placement.v1.ReplicaHashR\breplicas\x12:\n" +
 	"\bunlisted\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\bunlisted\x128\n" +
-	"\amissing\x18\x04 \x03(\v2\x1e.mortise.placement.v1.SelectorR\amissing*\x89\x03\n" +
+	"\amissing\x18\x04 \x03(\v2\x1e.mortise.placement.v1.SelectorR\amissing*\xa1\x03\n" +
 	"\vSettingKind\x12\x1c\n" +
 	"\x18SETTING_KIND_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11SETTING_KIND_TEAM\x10\x01\x12\x17\n" +
@@ -8564,7 +8829,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	" SETTING_KIND_REVOKED_CERTIFICATE\x10\n" +
 	"\x12\x1e\n" +
 	"\x1aSETTING_KIND_REVOKED_TOKEN\x10\v\x12\x1e\n" +
-	"\x1aSETTING_KIND_REVOKED_CLAIM\x10\f*w\n" +
+	"\x1aSETTING_KIND_REVOKED_CLAIM\x10\f\x12\x16\n" +
+	"\x12SETTING_KIND_LIMIT\x10\r*w\n" +
 	"\tNodeState\x12\x1a\n" +
 	"\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NODE_STATE_ACTIVE\x10\x01\x12\x17\n" +
@@ -8646,7 +8912,7 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(SettingKind)(0),                // 0: mortise.placement.v1.SettingKind
 	(NodeState)(0),                  // 1: mortise.placement.v1.NodeState
@@ -8662,294 +8928,301 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*SettingsChange)(nil),          // 11: mortise.placement.v1.SettingsChange
 	(*AppliedRequest)(nil),          // 12: mortise.placement.v1.AppliedRequest
 	(*Settings)(nil),                // 13: mortise.placement.v1.Settings
-	(*Display)(nil),                 // 14: mortise.placement.v1.Display
-	(*StrictOnly)(nil),              // 15: mortise.placement.v1.StrictOnly
-	(*Node)(nil),                    // 16: mortise.placement.v1.Node
-	(*Operator)(nil),                // 17: mortise.placement.v1.Operator
-	(*Migration)(nil),               // 18: mortise.placement.v1.Migration
-	(*Balance)(nil),                 // 19: mortise.placement.v1.Balance
-	(*Shard)(nil),                   // 20: mortise.placement.v1.Shard
-	(*Assignment)(nil),              // 21: mortise.placement.v1.Assignment
-	(*Selector)(nil),                // 22: mortise.placement.v1.Selector
-	(*Replica)(nil),                 // 23: mortise.placement.v1.Replica
-	(*Pin)(nil),                     // 24: mortise.placement.v1.Pin
-	(*SetPinRequest)(nil),           // 25: mortise.placement.v1.SetPinRequest
-	(*Fallbacks)(nil),               // 26: mortise.placement.v1.Fallbacks
-	(*SetPinResponse)(nil),          // 27: mortise.placement.v1.SetPinResponse
-	(*RemovePinRequest)(nil),        // 28: mortise.placement.v1.RemovePinRequest
-	(*RemovePinResponse)(nil),       // 29: mortise.placement.v1.RemovePinResponse
-	(*PromotePinRequest)(nil),       // 30: mortise.placement.v1.PromotePinRequest
-	(*PromotePinResponse)(nil),      // 31: mortise.placement.v1.PromotePinResponse
-	(*RemoveRegionRequest)(nil),     // 32: mortise.placement.v1.RemoveRegionRequest
-	(*RemoveRegionResponse)(nil),    // 33: mortise.placement.v1.RemoveRegionResponse
-	(*FinalizeUpgradeRequest)(nil),  // 34: mortise.placement.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 35: mortise.placement.v1.FinalizeUpgradeResponse
-	(*ExportClusterRequest)(nil),    // 36: mortise.placement.v1.ExportClusterRequest
-	(*ExportClusterResponse)(nil),   // 37: mortise.placement.v1.ExportClusterResponse
-	(*ClusterExport)(nil),           // 38: mortise.placement.v1.ClusterExport
-	(*Rehoming)(nil),                // 39: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 40: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 41: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 42: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 43: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 44: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 45: mortise.placement.v1.PinSuggestion
-	(*RegionPairRTT)(nil),           // 46: mortise.placement.v1.RegionPairRTT
-	(*RecoverShardsRequest)(nil),    // 47: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 48: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 49: mortise.placement.v1.RecoverShardsResponse
-	(*StartMigrationRequest)(nil),   // 50: mortise.placement.v1.StartMigrationRequest
-	(*SplitShard)(nil),              // 51: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 52: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 53: mortise.placement.v1.IsolateName
-	(*StartMigrationResponse)(nil),  // 54: mortise.placement.v1.StartMigrationResponse
-	(*InitRequest)(nil),             // 55: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 56: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 57: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 58: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 59: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 60: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 61: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 62: mortise.placement.v1.ClusterStatusResponse
-	(*Health)(nil),                  // 63: mortise.placement.v1.Health
-	(*ShardHealth)(nil),             // 64: mortise.placement.v1.ShardHealth
-	(*NodeStatus)(nil),              // 65: mortise.placement.v1.NodeStatus
-	(*Quarantine)(nil),              // 66: mortise.placement.v1.Quarantine
-	(*GatewayVersion)(nil),          // 67: mortise.placement.v1.GatewayVersion
-	(*ReplicaStatus)(nil),           // 68: mortise.placement.v1.ReplicaStatus
-	(*VoterProgress)(nil),           // 69: mortise.placement.v1.VoterProgress
-	(*TransferLeaderRequest)(nil),   // 70: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 71: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 72: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 73: mortise.placement.v1.PlacementStatusResponse
-	(*MigrationStatus)(nil),         // 74: mortise.placement.v1.MigrationStatus
-	(*OperatorStatus)(nil),          // 75: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 76: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 77: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 78: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 79: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 80: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 81: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 82: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 83: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 84: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 85: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateSettingsRequest)(nil),   // 86: mortise.placement.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),  // 87: mortise.placement.v1.UpdateSettingsResponse
-	(*ChangeSettingsRequest)(nil),   // 88: mortise.placement.v1.ChangeSettingsRequest
-	(*SettingEdit)(nil),             // 89: mortise.placement.v1.SettingEdit
-	(*ChangeSettingsResponse)(nil),  // 90: mortise.placement.v1.ChangeSettingsResponse
-	(*MoveReplicaRequest)(nil),      // 91: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 92: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 93: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 94: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 95: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 96: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 97: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 98: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 99: mortise.placement.v1.ApplyPlanResponse
-	(*VerifyShardRequest)(nil),      // 100: mortise.placement.v1.VerifyShardRequest
-	(*VerifyShardResponse)(nil),     // 101: mortise.placement.v1.VerifyShardResponse
-	nil,                             // 102: mortise.placement.v1.Map.SurplusEntry
-	(*Lineage)(nil),                 // 103: mortise.placement.v1.Lineage
-	(*Issuer)(nil),                  // 104: mortise.placement.v1.Issuer
-	(*Identity)(nil),                // 105: mortise.placement.v1.Identity
-	(*Quota)(nil),                   // 106: mortise.placement.v1.Quota
-	(*ClaimMatch)(nil),              // 107: mortise.placement.v1.ClaimMatch
-	(*Policy)(nil),                  // 108: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 109: mortise.placement.v1.Quotas
-	(*GatewayStatus)(nil),           // 110: mortise.placement.v1.GatewayStatus
-	(*ProcessStatus)(nil),           // 111: mortise.placement.v1.ProcessStatus
-	(*Link)(nil),                    // 112: mortise.placement.v1.Link
-	(*Stranger)(nil),                // 113: mortise.placement.v1.Stranger
-	(*Fork)(nil),                    // 114: mortise.placement.v1.Fork
-	(*Refusal)(nil),                 // 115: mortise.placement.v1.Refusal
-	(*Slowness)(nil),                // 116: mortise.placement.v1.Slowness
-	(*Certificate)(nil),             // 117: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),            // 118: mortise.placement.v1.MemoryStatus
-	(*NodeActivity)(nil),            // 119: mortise.placement.v1.NodeActivity
-	(*FullResource)(nil),            // 120: mortise.placement.v1.FullResource
-	(*ResourceUsage)(nil),           // 121: mortise.placement.v1.ResourceUsage
-	(*ReplicaHash)(nil),             // 122: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 123: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 124: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 125: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 126: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 127: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 128: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 129: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 130: mortise.placement.v1.GetUsageResponse
+	(*Limits)(nil),                  // 14: mortise.placement.v1.Limits
+	(*Limit)(nil),                   // 15: mortise.placement.v1.Limit
+	(*AwaitLimitsRequest)(nil),      // 16: mortise.placement.v1.AwaitLimitsRequest
+	(*AwaitLimitsResponse)(nil),     // 17: mortise.placement.v1.AwaitLimitsResponse
+	(*Display)(nil),                 // 18: mortise.placement.v1.Display
+	(*StrictOnly)(nil),              // 19: mortise.placement.v1.StrictOnly
+	(*Node)(nil),                    // 20: mortise.placement.v1.Node
+	(*Operator)(nil),                // 21: mortise.placement.v1.Operator
+	(*Migration)(nil),               // 22: mortise.placement.v1.Migration
+	(*Balance)(nil),                 // 23: mortise.placement.v1.Balance
+	(*Shard)(nil),                   // 24: mortise.placement.v1.Shard
+	(*Assignment)(nil),              // 25: mortise.placement.v1.Assignment
+	(*Selector)(nil),                // 26: mortise.placement.v1.Selector
+	(*Replica)(nil),                 // 27: mortise.placement.v1.Replica
+	(*Pin)(nil),                     // 28: mortise.placement.v1.Pin
+	(*SetPinRequest)(nil),           // 29: mortise.placement.v1.SetPinRequest
+	(*Fallbacks)(nil),               // 30: mortise.placement.v1.Fallbacks
+	(*SetPinResponse)(nil),          // 31: mortise.placement.v1.SetPinResponse
+	(*RemovePinRequest)(nil),        // 32: mortise.placement.v1.RemovePinRequest
+	(*RemovePinResponse)(nil),       // 33: mortise.placement.v1.RemovePinResponse
+	(*PromotePinRequest)(nil),       // 34: mortise.placement.v1.PromotePinRequest
+	(*PromotePinResponse)(nil),      // 35: mortise.placement.v1.PromotePinResponse
+	(*RemoveRegionRequest)(nil),     // 36: mortise.placement.v1.RemoveRegionRequest
+	(*RemoveRegionResponse)(nil),    // 37: mortise.placement.v1.RemoveRegionResponse
+	(*FinalizeUpgradeRequest)(nil),  // 38: mortise.placement.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 39: mortise.placement.v1.FinalizeUpgradeResponse
+	(*ExportClusterRequest)(nil),    // 40: mortise.placement.v1.ExportClusterRequest
+	(*ExportClusterResponse)(nil),   // 41: mortise.placement.v1.ExportClusterResponse
+	(*ClusterExport)(nil),           // 42: mortise.placement.v1.ClusterExport
+	(*Rehoming)(nil),                // 43: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 44: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 45: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 46: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 47: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 48: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 49: mortise.placement.v1.PinSuggestion
+	(*RegionPairRTT)(nil),           // 50: mortise.placement.v1.RegionPairRTT
+	(*RecoverShardsRequest)(nil),    // 51: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 52: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 53: mortise.placement.v1.RecoverShardsResponse
+	(*StartMigrationRequest)(nil),   // 54: mortise.placement.v1.StartMigrationRequest
+	(*SplitShard)(nil),              // 55: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 56: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 57: mortise.placement.v1.IsolateName
+	(*StartMigrationResponse)(nil),  // 58: mortise.placement.v1.StartMigrationResponse
+	(*InitRequest)(nil),             // 59: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 60: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 61: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 62: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 63: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 64: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 65: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 66: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 67: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 68: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 69: mortise.placement.v1.NodeStatus
+	(*Quarantine)(nil),              // 70: mortise.placement.v1.Quarantine
+	(*GatewayVersion)(nil),          // 71: mortise.placement.v1.GatewayVersion
+	(*ReplicaStatus)(nil),           // 72: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 73: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 74: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 75: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 76: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 77: mortise.placement.v1.PlacementStatusResponse
+	(*MigrationStatus)(nil),         // 78: mortise.placement.v1.MigrationStatus
+	(*OperatorStatus)(nil),          // 79: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 80: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 81: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 82: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 83: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 84: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 85: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 86: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 87: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 88: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 89: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateSettingsRequest)(nil),   // 90: mortise.placement.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),  // 91: mortise.placement.v1.UpdateSettingsResponse
+	(*ChangeSettingsRequest)(nil),   // 92: mortise.placement.v1.ChangeSettingsRequest
+	(*SettingEdit)(nil),             // 93: mortise.placement.v1.SettingEdit
+	(*ChangeSettingsResponse)(nil),  // 94: mortise.placement.v1.ChangeSettingsResponse
+	(*MoveReplicaRequest)(nil),      // 95: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 96: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 97: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 98: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 99: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 100: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 101: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 102: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 103: mortise.placement.v1.ApplyPlanResponse
+	(*VerifyShardRequest)(nil),      // 104: mortise.placement.v1.VerifyShardRequest
+	(*VerifyShardResponse)(nil),     // 105: mortise.placement.v1.VerifyShardResponse
+	nil,                             // 106: mortise.placement.v1.Map.SurplusEntry
+	(*Lineage)(nil),                 // 107: mortise.placement.v1.Lineage
+	(*Issuer)(nil),                  // 108: mortise.placement.v1.Issuer
+	(*Identity)(nil),                // 109: mortise.placement.v1.Identity
+	(*Quota)(nil),                   // 110: mortise.placement.v1.Quota
+	(*ClaimMatch)(nil),              // 111: mortise.placement.v1.ClaimMatch
+	(*Policy)(nil),                  // 112: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 113: mortise.placement.v1.Quotas
+	(*GatewayStatus)(nil),           // 114: mortise.placement.v1.GatewayStatus
+	(*ProcessStatus)(nil),           // 115: mortise.placement.v1.ProcessStatus
+	(*Link)(nil),                    // 116: mortise.placement.v1.Link
+	(*Stranger)(nil),                // 117: mortise.placement.v1.Stranger
+	(*Fork)(nil),                    // 118: mortise.placement.v1.Fork
+	(*Refusal)(nil),                 // 119: mortise.placement.v1.Refusal
+	(*Slowness)(nil),                // 120: mortise.placement.v1.Slowness
+	(*Certificate)(nil),             // 121: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 122: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 123: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 124: mortise.placement.v1.FullResource
+	(*ResourceUsage)(nil),           // 125: mortise.placement.v1.ResourceUsage
+	(*ReplicaHash)(nil),             // 126: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 127: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 128: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 129: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 130: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 131: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 132: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 133: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 134: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	103, // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
-	16,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	20,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	24,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	17,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	18,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	107, // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
+	20,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	24,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	28,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	21,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	22,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	13,  // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	12,  // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	16,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
-	102, // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
+	20,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
+	106, // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
 	8,   // 10: mortise.placement.v1.Map.teams:type_name -> mortise.placement.v1.Team
 	11,  // 11: mortise.placement.v1.Map.changes:type_name -> mortise.placement.v1.SettingsChange
 	9,   // 12: mortise.placement.v1.Team.keys:type_name -> mortise.placement.v1.SettingKey
 	0,   // 13: mortise.placement.v1.SettingKey.kind:type_name -> mortise.placement.v1.SettingKind
 	9,   // 14: mortise.placement.v1.Setting.key:type_name -> mortise.placement.v1.SettingKey
 	8,   // 15: mortise.placement.v1.Setting.team:type_name -> mortise.placement.v1.Team
-	104, // 16: mortise.placement.v1.Setting.issuer:type_name -> mortise.placement.v1.Issuer
-	105, // 17: mortise.placement.v1.Setting.identity:type_name -> mortise.placement.v1.Identity
-	106, // 18: mortise.placement.v1.Setting.quota:type_name -> mortise.placement.v1.Quota
-	24,  // 19: mortise.placement.v1.Setting.pin:type_name -> mortise.placement.v1.Pin
-	107, // 20: mortise.placement.v1.Setting.claim:type_name -> mortise.placement.v1.ClaimMatch
-	10,  // 21: mortise.placement.v1.SettingsChange.undo:type_name -> mortise.placement.v1.Setting
-	18,  // 22: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
-	15,  // 23: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	108, // 24: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	109, // 25: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	19,  // 26: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	14,  // 27: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
-	1,   // 28: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	2,   // 29: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	3,   // 30: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	22,  // 31: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	22,  // 32: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	23,  // 33: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	21,  // 34: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	26,  // 35: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	39,  // 36: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	39,  // 37: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	38,  // 38: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	24,  // 39: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	13,  // 40: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 41: mortise.placement.v1.ClusterExport.teams:type_name -> mortise.placement.v1.Team
-	42,  // 42: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	43,  // 43: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	45,  // 44: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	46,  // 45: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	24,  // 46: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	44,  // 47: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	48,  // 48: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	51,  // 49: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	52,  // 50: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	53,  // 51: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	18,  // 52: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	38,  // 53: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	7,   // 54: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	7,   // 55: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	7,   // 56: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	7,   // 57: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	65,  // 58: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	63,  // 59: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	63,  // 60: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	64,  // 61: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	110, // 62: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	4,   // 63: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	5,   // 64: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	67,  // 65: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	68,  // 66: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	111, // 67: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	112, // 68: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	113, // 69: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	114, // 70: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
-	115, // 71: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
-	110, // 72: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	116, // 73: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
-	117, // 74: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	118, // 75: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	119, // 76: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	120, // 77: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	121, // 78: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	66,  // 79: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	69,  // 80: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	19,  // 81: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	75,  // 82: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	97,  // 83: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	76,  // 84: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	77,  // 85: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	74,  // 86: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	18,  // 87: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	17,  // 88: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	81,  // 89: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	82,  // 90: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	83,  // 91: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	83,  // 92: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	80,  // 93: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	80,  // 94: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	80,  // 95: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	80,  // 96: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	1,   // 97: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	13,  // 98: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	13,  // 99: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	89,  // 100: mortise.placement.v1.ChangeSettingsRequest.edits:type_name -> mortise.placement.v1.SettingEdit
-	10,  // 101: mortise.placement.v1.SettingEdit.setting:type_name -> mortise.placement.v1.Setting
-	39,  // 102: mortise.placement.v1.ChangeSettingsResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	97,  // 103: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	6,   // 104: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	122, // 105: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	22,  // 106: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	22,  // 107: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	55,  // 108: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	57,  // 109: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	59,  // 110: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	61,  // 111: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	100, // 112: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	123, // 113: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	124, // 114: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	125, // 115: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	70,  // 116: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	72,  // 117: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	78,  // 118: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	126, // 119: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	84,  // 120: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	86,  // 121: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	88,  // 122: mortise.placement.v1.PlacementService.ChangeSettings:input_type -> mortise.placement.v1.ChangeSettingsRequest
-	91,  // 123: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	93,  // 124: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	95,  // 125: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	98,  // 126: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	50,  // 127: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	25,  // 128: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	28,  // 129: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	30,  // 130: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	32,  // 131: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	34,  // 132: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	36,  // 133: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	40,  // 134: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	47,  // 135: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	56,  // 136: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	58,  // 137: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	60,  // 138: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	62,  // 139: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	101, // 140: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	127, // 141: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	128, // 142: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	129, // 143: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	71,  // 144: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	73,  // 145: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	79,  // 146: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	130, // 147: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	85,  // 148: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	87,  // 149: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	90,  // 150: mortise.placement.v1.PlacementService.ChangeSettings:output_type -> mortise.placement.v1.ChangeSettingsResponse
-	92,  // 151: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	94,  // 152: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	96,  // 153: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	99,  // 154: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	54,  // 155: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	27,  // 156: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	29,  // 157: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	31,  // 158: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	33,  // 159: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	35,  // 160: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	37,  // 161: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	41,  // 162: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	49,  // 163: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	136, // [136:164] is the sub-list for method output_type
-	108, // [108:136] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	108, // 16: mortise.placement.v1.Setting.issuer:type_name -> mortise.placement.v1.Issuer
+	109, // 17: mortise.placement.v1.Setting.identity:type_name -> mortise.placement.v1.Identity
+	110, // 18: mortise.placement.v1.Setting.quota:type_name -> mortise.placement.v1.Quota
+	28,  // 19: mortise.placement.v1.Setting.pin:type_name -> mortise.placement.v1.Pin
+	111, // 20: mortise.placement.v1.Setting.claim:type_name -> mortise.placement.v1.ClaimMatch
+	15,  // 21: mortise.placement.v1.Setting.limit:type_name -> mortise.placement.v1.Limit
+	10,  // 22: mortise.placement.v1.SettingsChange.undo:type_name -> mortise.placement.v1.Setting
+	22,  // 23: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	19,  // 24: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	112, // 25: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	113, // 26: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	23,  // 27: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	18,  // 28: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	14,  // 29: mortise.placement.v1.Settings.limits:type_name -> mortise.placement.v1.Limits
+	15,  // 30: mortise.placement.v1.Limits.limits:type_name -> mortise.placement.v1.Limit
+	1,   // 31: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	2,   // 32: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	3,   // 33: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	26,  // 34: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	26,  // 35: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	27,  // 36: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	25,  // 37: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	30,  // 38: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	43,  // 39: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	43,  // 40: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	42,  // 41: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	28,  // 42: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	13,  // 43: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 44: mortise.placement.v1.ClusterExport.teams:type_name -> mortise.placement.v1.Team
+	46,  // 45: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	47,  // 46: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	49,  // 47: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	50,  // 48: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	28,  // 49: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	48,  // 50: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	52,  // 51: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	55,  // 52: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	56,  // 53: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	57,  // 54: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	22,  // 55: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	42,  // 56: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	7,   // 57: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 58: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 59: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 60: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	69,  // 61: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	67,  // 62: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	67,  // 63: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	68,  // 64: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	114, // 65: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	4,   // 66: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	5,   // 67: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	71,  // 68: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	72,  // 69: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	115, // 70: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	116, // 71: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	117, // 72: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	118, // 73: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
+	119, // 74: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
+	114, // 75: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	120, // 76: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	121, // 77: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	122, // 78: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	123, // 79: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	124, // 80: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	125, // 81: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	70,  // 82: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	73,  // 83: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	23,  // 84: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	79,  // 85: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	101, // 86: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	80,  // 87: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	81,  // 88: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	78,  // 89: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	22,  // 90: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	21,  // 91: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	85,  // 92: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	86,  // 93: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	87,  // 94: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	87,  // 95: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	84,  // 96: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	84,  // 97: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	84,  // 98: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	84,  // 99: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	1,   // 100: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	13,  // 101: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	13,  // 102: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	93,  // 103: mortise.placement.v1.ChangeSettingsRequest.edits:type_name -> mortise.placement.v1.SettingEdit
+	10,  // 104: mortise.placement.v1.SettingEdit.setting:type_name -> mortise.placement.v1.Setting
+	43,  // 105: mortise.placement.v1.ChangeSettingsResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	101, // 106: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	6,   // 107: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	126, // 108: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	26,  // 109: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	26,  // 110: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	59,  // 111: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	61,  // 112: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	63,  // 113: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	65,  // 114: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	104, // 115: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	127, // 116: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	128, // 117: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	129, // 118: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	74,  // 119: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	76,  // 120: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	82,  // 121: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	130, // 122: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	88,  // 123: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	90,  // 124: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	92,  // 125: mortise.placement.v1.PlacementService.ChangeSettings:input_type -> mortise.placement.v1.ChangeSettingsRequest
+	95,  // 126: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	97,  // 127: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	99,  // 128: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	102, // 129: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	54,  // 130: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	29,  // 131: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	32,  // 132: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	34,  // 133: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	36,  // 134: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	38,  // 135: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	40,  // 136: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	44,  // 137: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	51,  // 138: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	60,  // 139: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	62,  // 140: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	64,  // 141: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	66,  // 142: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	105, // 143: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	131, // 144: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	132, // 145: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	133, // 146: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	75,  // 147: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	77,  // 148: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	83,  // 149: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	134, // 150: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	89,  // 151: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	91,  // 152: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	94,  // 153: mortise.placement.v1.PlacementService.ChangeSettings:output_type -> mortise.placement.v1.ChangeSettingsResponse
+	96,  // 154: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	98,  // 155: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	100, // 156: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	103, // 157: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	58,  // 158: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	31,  // 159: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	33,  // 160: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	35,  // 161: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	37,  // 162: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	39,  // 163: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	41,  // 164: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	45,  // 165: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	53,  // 166: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	139, // [139:167] is the sub-list for method output_type
+	111, // [111:139] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -8970,26 +9243,27 @@ func file_mortise_placement_v1_placement_proto_init() {
 		(*Setting_Pin)(nil),
 		(*Setting_Claim)(nil),
 		(*Setting_Listed)(nil),
+		(*Setting_Limit)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[18].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[32].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[43].OneofWrappers = []any{
+	file_mortise_placement_v1_placement_proto_msgTypes[22].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[36].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[47].OneofWrappers = []any{
 		(*StartMigrationRequest_Split)(nil),
 		(*StartMigrationRequest_Merge)(nil),
 		(*StartMigrationRequest_Isolate)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
 	file_mortise_placement_v1_placement_proto_msgTypes[48].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[69].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[79].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[81].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[52].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[73].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[83].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[85].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   96,
+			NumMessages:   100,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
