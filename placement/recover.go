@@ -6,6 +6,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 )
 
 // QuorumLostAfter is how long a shard's replicas must have had no leader to count as without a quorum although a
@@ -101,6 +102,9 @@ func RecoverMeta(m *placementv1.Map, replica, id uint64, now time.Time) (*placem
 	}
 	next := edit(m)
 	next.Generation += recoveryCounterGap
+	if VersionOf(m) >= limit.Version { // a shard may have applied a change that the recovery loses
+		next.LimitsGeneration = next.Generation
+	}
 	next.NextNodeId += recoveryIDGap
 	next.NextShardId += recoveryIDGap
 	next.NextOperatorId += recoveryCounterGap

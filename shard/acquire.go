@@ -35,7 +35,17 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		res.Status = StatusStaleSeq
 		return
 	}
+	if c.Mode == Counted && !m.acceptStamp(c.Setting, res) {
+		return
+	}
 	m.adoptNonce(slot, c.Nonce)
+	if c.Mode == Counted {
+		m.followSetting(c.Name, c.Setting)
+		if status := limitRejection(c); status != StatusOK {
+			m.reject(slot, c, hash, ReasonNone, status, res)
+			return
+		}
+	}
 	if code := m.checkHoldLimits(slot, c); code != limitNone {
 		m.reportLimit(code, res)
 		return
@@ -45,26 +55,30 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.claim(slot, lock, c, hash, res)
 		return
 	}
-	if lock == none {
+	if lock == none && !c.Setting.pauses() {
 		m.grantNew(slot, c, hash, res)
 		return
 	}
-	l := m.locks.At(lock)
+	// x is a copy, so that a rejected acquire leaves the limit unchanged. A paused lock may have no record yet.
+	l, x := new(lockRec), new(lockExt)
+	if lock != none {
+		l, x.holders, x.used = m.locks.At(lock), 1, 1
+	}
+	if l.ext != none {
+		*x = *m.exts.At(l.ext)
+	}
 	if c.Mode == Counted && m.isReserved(l) { // a counted waiter would conflict with the next claim
 		m.reject(slot, c, hash, ReasonNone, StatusModeConflict, res)
 		return
 	}
-	one := lockExt{holders: 1, used: 1}
-	x := &one
-	if l.ext != none {
-		x = m.exts.At(l.ext)
-	}
-	if x.holders+x.waiters > 0 {
-		if modesConflict(l.mode, c.Mode) {
-			m.reject(slot, c, hash, ReasonNone, StatusModeConflict, res)
-			return
-		}
-		if c.Mode == Counted && !x.acceptsLimit(c) {
+	switch {
+	case x.holders+x.waiters == 0: // the lock is delayed or paused, and takes its limit from its first waiter
+		x.limit = limitOf(c)
+	case modesConflict(l.mode, c.Mode):
+		m.reject(slot, c, hash, ReasonNone, StatusModeConflict, res)
+		return
+	case c.Mode == Counted:
+		if x.limit, ok = x.limit.join(c); !ok {
 			m.reject(slot, c, hash, ReasonNone, StatusPermitLimitMismatch, res)
 			return
 		}
@@ -74,6 +88,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		// above.
 		h := m.newAcquire(slot, c.Acquire)
 		m.setParams(h, c)
+		m.ensureExt(lock).limit = x.limit
 		m.grant(lock, h, permitsOf(c))
 		m.reportGranted(h, res)
 		return
@@ -88,13 +103,13 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	}
 	h := m.newAcquire(slot, c.Acquire)
 	m.setParams(h, c)
+	if lock == none {
+		lock = m.addLock(c.Name, hash)
+	}
 	m.enqueue(lock, h, permitsOf(c), m.waitDeadline(c))
 	m.poll(h, c)
-	// A lock in a lock-delay with no holder takes its mode and limit from its first waiter.
-	if y := m.exts.Mut(&m.cow, m.locks.At(lock).ext); y.waiters == 1 {
-		if y.holders == 0 {
-			y.limit = c.Limit
-		}
+	m.ensureExt(lock).limit = x.limit
+	if x.waiters == 0 {
 		m.settle(lock)
 	}
 	res.State = AcquireWaiting
@@ -190,7 +205,7 @@ func (m *Machine) grantNew(slot uint32, c *Command, hash uint64, res *Result) {
 	m.setParams(h, c)
 	lock := m.addLock(c.Name, hash)
 	if c.Mode != Exclusive {
-		m.ensureExt(lock).limit = c.Limit
+		m.ensureExt(lock).limit = limitOf(c)
 	}
 	m.grant(lock, h, permitsOf(c))
 	m.reportGranted(h, res)
@@ -222,7 +237,7 @@ func (m *Machine) reportEnded(name string, reason Reason, status Status, res *Re
 		if v, ok := m.logicalLock(m.locks.At(h)); ok {
 			res.Holders = m.holdersOf(m.locks.At(h))
 			if reason == ReasonNone {
-				res.Mode, res.Limit = v.mode, v.limit
+				res.Mode, res.Limit = v.mode, v.limit.value
 				if m.runningReservation(&v) != nil {
 					res.Mode = Exclusive
 				}

@@ -109,6 +109,17 @@ func (c *coder) kindAndNonce(x *Command) {
 	}
 }
 
+func (c *coder) limitStamp(x *LimitStamp) {
+	c.uvarint(&x.Generation)
+	if x.Generation == 0 {
+		c.fail("a stamp without a generation")
+	}
+	c.flag(&x.Matches)
+	if x.Matches {
+		c.uvarint32(&x.Limit)
+	}
+}
+
 func (c *coder) command(x *Command) {
 	switch x.Kind {
 	case KindAcquire:
@@ -121,8 +132,11 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.Wait)
 		c.flag(&x.Poll)
 		c.options(&x.Options)
-		hasOwner := x.Owner != 0
-		c.flags(&x.Provisional, &x.ClaimsUnowned, &x.KeepsValue, &hasOwner)
+		hasOwner, stamped := x.Owner != 0, x.Setting != LimitStamp{}
+		c.flags(&x.Provisional, &x.ClaimsUnowned, &x.KeepsValue, &hasOwner, &stamped)
+		if stamped {
+			c.limitStamp(&x.Setting)
+		}
 		if hasOwner {
 			c.uvarint((*uint64)(&x.Owner))
 			if x.Owner == 0 {
@@ -137,6 +151,9 @@ func (c *coder) command(x *Command) {
 	case KindSetLimit:
 		c.text(&x.Name)
 		c.uvarint32(&x.Limit)
+	case KindApplyLimit:
+		c.text(&x.Name)
+		c.limitStamp(&x.Setting)
 	case KindSetMinHold:
 		c.text(&x.Name)
 		c.uvarint((*uint64)(&x.Token))

@@ -15,9 +15,9 @@ type Command struct {
 	// Parameters of KindAcquire. KindSetLimit also uses Limit, and KindTakeOver has its reservation in Options.
 	Mode    Mode
 	Permits uint32
-	Limit   uint32
-	Wait    int64 // ns of leader time; 0: do not queue
-	Poll    bool  // stay queued after Wait; see acquire_poll.go
+	Limit   uint32 // as the caller has stated it, or 0
+	Wait    int64  // ns of leader time; 0: do not queue
+	Poll    bool   // stay queued after Wait; see acquire_poll.go
 	Options Options
 	// Provisional suspends the lock-delay and the minimum hold until KindConfirm.
 	Provisional bool
@@ -25,6 +25,9 @@ type Command struct {
 	ClaimsUnowned bool
 	// KeepsValue gives the value in Options to the reservation that the acquire makes.
 	KeepsValue bool
+	// Setting is for a counted KindAcquire and for KindApplyLimit. It is no parameter of the acquire, so a retry can
+	// have another stamp.
+	Setting LimitStamp
 
 	// Token selects the hold for KindConfirm, KindRelease, KindSetMinHold and KindForceRelease (where 0 selects all
 	// holds). For KindEndLockDelay it is the token of the hold that started the delay. For KindRaiseToken it is the
@@ -63,6 +66,11 @@ type Command struct {
 
 // MayWait reports whether an acquire queues if its lock is unavailable.
 func (c *Command) MayWait() bool { return c.Wait > 0 || c.Poll }
+
+// NeedsStamp reports whether the leader must set c.Setting.
+func (c *Command) NeedsStamp() bool {
+	return c.Kind == KindApplyLimit || c.Kind == KindAcquire && c.Mode == Counted
+}
 
 // Batch is the content of one log entry.
 type Batch struct {
@@ -155,6 +163,7 @@ type Event struct {
 	Name         string
 	Token        Token
 	Reason       Reason
+	Status       Status // for EventWaitEnded: the rejection of the wait, if a change of its lock's limit has ended it
 	TTL          int64  // ns; set for EventRegistered
 	MinHold      int64  // Options.PlainMinHold; set for EventGranted
 	Client       string // set for EventGranted
@@ -204,9 +213,13 @@ type WaiterView struct {
 
 // LockView describes a lock.
 type LockView struct {
-	Name    string
-	Mode    Mode // 0 when free
-	Limit   uint32
+	Name  string
+	Mode  Mode // 0 when free
+	Limit uint32
+	// Permits is the number of permits in use of a counted lock. OverriddenLimit is the limit that its latest acquire
+	// with a limit has stated, if a setting has another value.
+	Permits, OverriddenLimit uint32
+
 	Holders []HolderView // in order of grant
 	Waiters int
 	Queue   []WaiterView // first MaxQueueShown in order

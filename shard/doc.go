@@ -20,7 +20,7 @@
 //	lock_table.go, queue_index.go     holders and wait queues
 //	delay.go                          lock-delays and minimum holds
 //	reservation.go                    minimum holds that other sessions can claim, and their take-over
-//	set_limit.go                      changing the limit of a counted lock
+//	permit_limit.go                   the limit of a counted lock, and the settings that change it
 //	dedup.go                          cached results
 //	nonce.go                          copies of a client
 //	registration*.go                  the lifecycle of a session in the shard
@@ -57,10 +57,9 @@
 // Comments cite these invariants by number. Tests run [Machine.Check] after every entry.
 //
 //  1. An exclusive hold is the only hold of its lock.
-//  2. A lock never has both shared and counted acquires. All acquires of a counted lock state the same limit, and the
-//     permits held do not exceed that limit. KindSetLimit overrides the stated limits and evicts no holder. After a
-//     KindSetLimit, the permits held may therefore exceed the limit, and the only rule is that no new grant exceeds the
-//     new limit.
+//  2. A lock never has both shared and counted acquires. No grant takes the permits in use of a counted lock above its
+//     limit, and no wait needs more than a limit that is not 0. A change of the limit evicts no holder, so the permits
+//     in use may exceed a lowered limit. No command applies a stamp of a lower generation than an earlier command did.
 //  3. Each grant and each take-over takes the next value of the shard's token counter, which never decreases. A lock's
 //     holds are listed in token order.
 //  4. Queues are in log order. The first waiter of a queue is never grantable, because the entry that makes a waiter

@@ -351,6 +351,11 @@ func (h *history) compareReads() {
 		want := LockView{Name: n, Holders: mo.holdersWithValues(n, 1000)}
 		if l := mo.locks[n]; l != nil {
 			want.Mode, want.Limit, want.Waiters = l.mode(), l.limit, len(l.queue)
+			for _, a := range l.holds {
+				if a.mode == Counted {
+					want.Permits += a.permits
+				}
+			}
 			want.Delayed = max(0, l.delayUntil-mo.time)
 			if r := mo.reservation(l); r != nil {
 				want.Reservation = mo.reservationView(r)

@@ -207,9 +207,8 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 	if l.mode == Exclusive && holders > 1 {
 		k.fail(1, "%q: %d exclusive holds", name, holders)
 	}
-	if (l.mode == Counted) != (x.limit > 0) || l.mode == Counted && used > x.limit && !x.limitSet ||
-		x.limitSet && l.mode != Counted {
-		k.fail(2, "%q: %d permits of %d", name, used, x.limit)
+	if !x.limit.validFor(l.mode) || l.mode == Counted && used > x.limit.value && x.limit.source == fromCallers {
+		k.fail(2, "%q: %d permits of %+v", name, used, x.limit)
 	}
 	prev = none
 	for i := x.firstWaiter; i != none; i = m.acqs.At(i).lnext {
@@ -223,7 +222,7 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		if q := m.queues[h]; len(q) != int(x.waiters) || int(waiters) < len(q) && q[waiters] != a.token {
 			k.fail(4, "%q: a wait is not indexed at its position", name)
 		}
-		if modesConflict(l.mode, a.mode) || a.mode == Counted && a.permits > x.limit {
+		if modesConflict(l.mode, a.mode) || a.mode == Counted && !x.limit.admitsWait(a.permits) {
 			k.fail(2, "%q: a wait conflicts with the lock's mode or limit", name)
 		}
 		waiters, order, prev = waiters+1, a.token, i

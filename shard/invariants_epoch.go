@@ -34,6 +34,19 @@ func (x *epochAudit) observe(c *Command) {
 	}
 }
 
+// observeEvents notes the waits that a change of a limit has rejected. Their callers learn of that as of a timeout. x
+// may be nil.
+func (x *epochAudit) observeEvents(events []Event) {
+	if x == nil {
+		return
+	}
+	for _, e := range events {
+		if e.Kind == EventWaitEnded && e.Status != StatusOK {
+			x.excused[auditedAcquire{e.Registration, e.Acquire, e.Name, true}] = true
+		}
+	}
+}
+
 // epochs compares the registrations with their state at the previous check.
 func (k *checker) epochs() {
 	m := k.m

@@ -194,7 +194,7 @@ func (m *Machine) settle(lock uint32) {
 	}
 	switch {
 	case x.holders == 0 && x.waiters == 0:
-		l.mode, x.limit, x.limitSet = 0, 0, false
+		l.mode, x.limit = 0, permitLimit{}
 		if x.delay.until <= m.time {
 			m.removeLock(lock)
 			return
@@ -230,13 +230,13 @@ func (m *Machine) grantWaiter(lock, h uint32) {
 }
 
 // emitWaitEnded emits the event for a wait that ends without a grant.
-func (m *Machine) emitWaitEnded(h uint32, reason Reason) {
+func (m *Machine) emitWaitEnded(h uint32, reason Reason, status Status) {
 	a := m.acqs.At(h)
 	r := m.regs.At(a.reg)
 	l := m.locks.At(a.lock)
 	e := Event{
 		Kind: EventWaitEnded, Session: r.session, Registration: r.number, Epoch: r.epoch,
-		Acquire: m.acquireID(a), Name: string(m.nameOf(l)), Reason: reason,
+		Acquire: m.acquireID(a), Name: string(m.nameOf(l)), Reason: reason, Status: status,
 	}
 	if reason == ReasonWaitTimeout {
 		e.Holders = m.holdersOf(l)

@@ -161,6 +161,7 @@ func (m *Machine) Apply(index, term uint64, data []byte, out *ApplyResult) error
 		m.applyCommand(m.cmd, &out.Results[i])
 		m.audit.observe(m.cmd)
 	}
+	m.audit.observeEvents(out.Events)
 	m.out, m.cmd = nil, nil
 	clear(m.batch.Commands)
 	m.gc()
@@ -196,7 +197,9 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 	case KindTakeOver:
 		m.takeOver(c, res)
 	case KindSetLimit:
-		m.setLimit(c, res)
+		m.overrideLimit(c, res)
+	case KindApplyLimit:
+		m.applyLimit(c, res)
 	case KindSetMinHold:
 		m.setMinHold(c, res)
 	case KindRaiseToken:

@@ -103,6 +103,7 @@ func (x *Export) step() {
 		h := s.headerRecord
 		h.owns = []Selector{x.f.sel}
 		c.header(&h)
+		c.writeLimitsGeneration(s.limitsGeneration)
 		writeFrozen(c, x.f, &x.n)
 		x.enterStage(exportRegistrations)
 	case exportRegistrations:

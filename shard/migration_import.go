@@ -96,7 +96,7 @@ func chunkHasUnknownOption(data string) bool {
 			c.frozenRecord(new(frozenSpan))
 		case recRegistration:
 			c.registration(new(regRec))
-		case recNonce:
+		case recNonce, recLimitsGeneration:
 			c.uvarint(new(uint64))
 		case recRetained:
 			c.retainedRegistration(new(regRec))
@@ -183,6 +183,7 @@ type merger struct {
 // times are translated to m's leader time.
 func (m *Machine) merge(t *Machine) {
 	m.nextToken = max(m.nextToken, t.nextToken)
+	m.limitsGeneration = max(m.limitsGeneration, t.limitsGeneration)
 	m.owns = With(m.owns, t.frozen[0].sel)
 	in := &merger{Machine: m, from: t, slots: make(map[uint32]importTarget), load: loader{m: m}}
 	in.registrations()
@@ -278,7 +279,7 @@ func (in *merger) lock(l *lockRec) {
 	if !ok {
 		return
 	}
-	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay}
+	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.delay}
 	if x.delay.until != 0 {
 		x.delay.until = max(in.translateTime(x.delay.until), 1)
 	}

@@ -174,7 +174,7 @@ func (m *Machine) retainFrozen(slot uint32) {
 	for i := range m.frozen {
 		for _, x := range m.frozen[i].membersOf(number) {
 			if x.waits {
-				m.emitWaitEnded(x.acq, ReasonRegistrationEnded)
+				m.emitWaitEnded(x.acq, ReasonRegistrationEnded, StatusOK)
 			}
 			m.unlinkFromRegistration(x.acq)
 			a := m.acqs.Mut(&m.cow, x.acq)

@@ -28,9 +28,9 @@ const (
 func validModeArgs(c *Command) bool {
 	switch c.Mode {
 	case Exclusive, Shared:
-		return c.Permits <= 1 && c.Limit == 0
+		return c.Permits <= 1 && c.Limit == 0 && c.Setting == LimitStamp{}
 	case Counted:
-		return c.Permits >= 1 && c.Limit >= 1 && c.Permits <= c.Limit
+		return c.Permits >= 1 && (c.Limit == 0 || c.Permits <= c.Limit)
 	}
 	return false
 }
@@ -48,13 +48,13 @@ func (m *Machine) grantable(l *lockRec, x *lockExt, mode Mode, permits uint32) b
 	case x.delay.until > m.time || x.delay.until != 0 && x.waiters > 0:
 		return false
 	case x.holders == 0:
-		return true
+		return mode != Counted || permits <= x.limit.value
 	case mode == Exclusive || l.mode == Exclusive:
 		return false
 	case mode == Shared:
 		return true
 	default:
-		return uint64(x.used)+uint64(permits) <= uint64(x.limit)
+		return uint64(x.used)+uint64(permits) <= uint64(x.limit.value)
 	}
 }
 

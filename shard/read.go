@@ -68,7 +68,10 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	if !ok {
 		return out
 	}
-	out.Mode, out.Limit, out.Waiters = v.mode, v.limit, int(v.waiters)
+	out.Mode, out.Limit, out.Waiters = v.mode, v.limit.value, int(v.waiters)
+	if v.mode == Counted {
+		out.Permits, out.OverriddenLimit = v.used, v.limit.overridden()
+	}
 	out.Holders, out.Version = m.holders(l, limit), m.holdersVersion(l)
 	if v.delay.until > m.time {
 		out.Delayed = v.delay.until - m.time

@@ -193,7 +193,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	waits := m.sortedAcquires(m.regs.At(slot).waits)
 	for _, h := range waits {
 		touched = append(touched, m.acqs.At(h).lock)
-		m.emitWaitEnded(h, ReasonRegistrationEnded)
+		m.emitWaitEnded(h, ReasonRegistrationEnded, StatusOK)
 		m.dequeue(h)
 		m.dropAcquire(h)
 	}

@@ -167,13 +167,18 @@ func (m *Machine) retireHold(h uint32, hash uint64, reason Reason) {
 // endWait ends a wait of a live registration and grants any waiters that it was blocking.
 func (m *Machine) endWait(h uint32, hash uint64, reason Reason) {
 	lock := m.acqs.At(h).lock
-	m.emitWaitEnded(h, reason)
+	m.removeWait(h, hash, reason, StatusOK)
+	m.settle(lock)
+}
+
+// removeWait ends a wait without a grant. The caller must settle the lock.
+func (m *Machine) removeWait(h uint32, hash uint64, reason Reason, status Status) {
+	m.emitWaitEnded(h, reason, status)
 	m.dequeue(h)
 	m.unlinkFromRegistration(h)
 	m.numWaits--
 	m.acqs.Mut(&m.cow, h).token = 0
-	m.endAcquire(h, hash, reason, StatusOK)
-	m.settle(lock)
+	m.endAcquire(h, hash, reason, status)
 }
 
 func (m *Machine) cancel(c *Command, res *Result) {

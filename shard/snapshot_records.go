@@ -31,6 +31,8 @@ const (
 	recCheckpoint recordKind = 15
 	// recNonce follows a live registration whose nonce is not 0.
 	recNonce recordKind = 16
+	// recLimitsGeneration follows the header, unless the generation is 0.
+	recLimitsGeneration recordKind = 17
 )
 
 // Snapshot records omit slab handles and state that awaits GC, since both differ between replicas. All
@@ -103,21 +105,38 @@ func (c *coder) writeRegistration(r *regRec) {
 	}
 }
 
+func (c *coder) writeLimitsGeneration(generation uint64) {
+	if generation != 0 {
+		c.kind(recLimitsGeneration)
+		c.uvarint(&generation)
+	}
+}
+
 type lockRecord struct {
-	name     string
-	mode     Mode
-	limit    uint32
-	limitSet bool
-	delay    delay
+	name  string
+	mode  Mode
+	limit permitLimit
+	delay delay
 }
 
 func (c *coder) lock(x *lockRecord) {
 	c.text(&x.name)
 	c.uint8((*uint8)(&x.mode))
-	c.uvarint32(&x.limit)
+	c.uvarint32(&x.limit.value)
 	reserved := x.delay.reservation != nil
 	valued := reserved && x.delay.reservation.value != ""
-	c.flags(&x.limitSet, &reserved, &valued)
+	overridden, set := x.limit.source == fromOverride, x.limit.source >= fromSetting
+	c.flags(&overridden, &reserved, &valued, &set)
+	switch {
+	case set:
+		c.uint8((*uint8)(&x.limit.source))
+		c.uvarint32(&x.limit.stated)
+		if overridden || x.limit.source < fromSetting {
+			c.fail("the source of a limit is out of range")
+		}
+	case overridden:
+		x.limit.source = fromOverride
+	}
 	c.varint(&x.delay.until)
 	c.uvarint((*uint64)(&x.delay.token))
 	c.varint(&x.delay.minHold)
@@ -245,7 +264,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 		return false
 	}
 	c.kind(recLock)
-	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay})
+	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.delay})
 	n.locks++
 	flush()
 	for h := v.holder; h != none; {
@@ -304,6 +323,7 @@ func (s *state) writeRecords(c *coder, flush, flushInLock func(), failed *error)
 	header := s.headerRecord // encoding writes to its argument
 	c.kind(recHeader)
 	c.header(&header)
+	c.writeLimitsGeneration(s.limitsGeneration)
 	flush()
 	s.writeMigrations(c, &n, flush)
 	for slot := s.firstReg; slot != none && *failed == nil; slot = s.regs.At(slot).next {

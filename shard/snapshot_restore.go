@@ -100,11 +100,11 @@ func (l *loader) enterStage(k recordKind) error {
 
 // rank returns the position of a record kind in snapshot order.
 func rank(k recordKind) int {
-	if k > recNonce {
+	if k > recLimitsGeneration {
 		return 0 // the caller rejects the record
 	}
 	return [...]int{
-		recHeader: 1, recMigration: 2, recFrozen: 3, recMoved: 4, recStaged: 5, recChunk: 5,
+		recHeader: 1, recLimitsGeneration: 1, recMigration: 2, recFrozen: 3, recMoved: 4, recStaged: 5, recChunk: 5,
 		recRegistration: 6, recNonce: 6, recCheckpoint: 6, recRetained: 7,
 		recLock: 8, recHold: 8, recWait: 8, recResult: 9, recTombstone: 10, recEnd: 11,
 	}[k]
@@ -114,6 +114,8 @@ func (l *loader) record(k recordKind, c *coder) error {
 	switch k {
 	case recHeader:
 		return loadRecord(c, c.header, l.header)
+	case recLimitsGeneration:
+		return loadRecord(c, c.uvarint, l.limitsGeneration)
 	case recRegistration:
 		return loadRecord(c, c.registration, l.registration)
 	case recNonce:
@@ -162,6 +164,14 @@ func loadRecord[T any](c *coder, decode func(*T), add func(*T) error) error {
 }
 
 func counterOK(v uint64) bool { return v >= 1 && v <= 2*MaxCounter }
+
+func (l *loader) limitsGeneration(generation *uint64) error {
+	if *generation == 0 || l.m.limitsGeneration != 0 {
+		return errors.New("the generation of limits is 0 or repeated")
+	}
+	l.m.limitsGeneration = *generation
+	return nil
+}
 
 func (l *loader) header(x *headerRecord) error {
 	if x.time < 0 || x.time > maxTime ||
@@ -248,7 +258,7 @@ func (l *loader) lock(x *lockRecord) error {
 	if m.findLock(x.name) != none {
 		return errors.New("duplicate lock")
 	}
-	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) || x.limitSet && x.mode != Counted {
+	if x.mode > maxMode || !x.limit.validFor(x.mode) {
 		return errors.New("a lock's mode and limit disagree")
 	}
 	if !x.delay.valid(m.time) || uint64(x.delay.token) >= m.nextToken {
@@ -258,7 +268,7 @@ func (l *loader) lock(x *lockRecord) error {
 	m.locks.Mut(&m.cow, h).mode = x.mode
 	if x.mode != Exclusive || x.delay.until != 0 {
 		e := m.ensureExt(h)
-		e.limit, e.limitSet = x.limit, x.limitSet
+		e.limit = x.limit
 		m.setDelay(e, x.delay)
 	}
 	l.current, l.lastToken, l.lastArrival = h, 0, 0
@@ -360,8 +370,8 @@ func (l *loader) hold(h uint32, x *acquireRecord) error {
 		if e.waiters > 0 {
 			return errors.New("hold record after a wait record")
 		}
-		limit := uint64(e.limit)
-		if e.limitSet { // the holds may date from any earlier limit
+		limit := uint64(e.limit.value)
+		if e.limit.source != fromCallers { // the holds may date from any earlier limit
 			limit = math.MaxUint32
 		}
 		if lk.mode == Counted && uint64(e.used)+uint64(x.permits) > limit {
@@ -393,7 +403,7 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 	if x.deadline <= x.at || x.deadline > x.at+MaxWait && x.deadline != never {
 		return errors.New("wait deadline out of range")
 	}
-	if modesConflict(lk.mode, x.mode) || x.mode == Counted && x.permits > e.limit {
+	if modesConflict(lk.mode, x.mode) || x.mode == Counted && !e.limit.admitsWait(x.permits) {
 		return errors.New("wait conflicts with its lock's mode or limit")
 	}
 	w := m.waits.Add(&m.cow)
@@ -414,7 +424,7 @@ func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	m := l.m
 	st := Status(x.permits >> 8)
 	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch ||
-		st == StatusReservationEnded || st == StatusNotHolder
+		st == StatusReservationEnded || st == StatusNotHolder || st == StatusNoLimit || st == StatusOverLimit
 	if !okStatus || x.permits>>16 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonIdle {
 		return errors.New("cached result field out of range")
 	}

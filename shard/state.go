@@ -21,13 +21,12 @@ type lockExt struct {
 	lastHolder  uint32
 	holders     uint32
 	used        uint32 // permits in use
-	limit       uint32 // total permits of a counted lock
+	limit       permitLimit
 	firstWaiter uint32
 	lastWaiter  uint32
 	waiters     uint32
 	lock        uint32
 	delay       delay
-	limitSet    bool // KindSetLimit set the limit, which overrides that of acquires
 }
 
 // acqState is the state of an acquire.
@@ -169,6 +168,8 @@ type lossRec struct {
 type state struct {
 	headerRecord
 	wallMS int64
+	// limitsGeneration is the highest LimitStamp.Generation that has applied.
+	limitsGeneration uint64
 
 	migrations []migrationRec
 	frozen     []frozenSpan
@@ -235,14 +236,14 @@ func (s *state) garbageHold(l *lockRec) (*acqRec, *regRec) {
 
 // lockState is the logical state of a lock, independent of GC progress.
 type lockState struct {
-	holder   uint32
-	holders  uint32
-	waiter   uint32
-	waiters  uint32
-	mode     Mode
-	limit    uint32
-	limitSet bool
-	delay    delay
+	holder  uint32
+	holders uint32
+	waiter  uint32
+	waiters uint32
+	mode    Mode
+	used    uint32
+	limit   permitLimit
+	delay   delay
 }
 
 // logicalLock returns a lock's state as if its garbage had been freed. ok is false if the lock is free.
@@ -257,7 +258,7 @@ func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
 	x := s.exts.At(l.ext)
 	v = lockState{
 		holder: l.holder, holders: x.holders, waiter: x.firstWaiter, waiters: x.waiters,
-		mode: l.mode, limit: x.limit, limitSet: x.limitSet, delay: x.delay,
+		mode: l.mode, used: x.used, limit: x.limit, delay: x.delay,
 	}
 	if x.waiters == 0 {
 		if x.delay.until <= s.time {

@@ -57,7 +57,7 @@ const (
 	KindUnfreeze       Kind = 18
 	// KindAssign imposes the placement map's ownership on the shard without a migration.
 	KindAssign Kind = 19
-	// KindSetLimit changes the limit of a counted lock in use on behalf of an admin.
+	// KindSetLimit overrides the limit of a counted lock in use. No leader proposes it from cluster version 3.
 	KindSetLimit Kind = 21
 	// KindActivate is the last command of a span's migration: the destination starts to serve it.
 	KindActivate Kind = 22
@@ -71,6 +71,9 @@ const (
 	KindRaiseToken Kind = 26
 	// KindTakeOver replaces a running reservation on behalf of an admin.
 	KindTakeOver Kind = 27
+	// KindApplyLimit gives a counted lock in use the limit of Setting. Without a name, it only raises the shard's
+	// generation of limits.
+	KindApplyLimit Kind = 28
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.
@@ -143,6 +146,13 @@ const (
 	StatusReservationEnded Status = 19
 	// StatusCopied: a copy of the client has used the acquire's seq, or has holds or waits in the registration.
 	StatusCopied Status = 20
+	// StatusNoLimit: a counted acquire states no limit, and no setting matches its name.
+	StatusNoLimit Status = 21
+	// StatusOverLimit: a counted acquire needs more permits than the limit that a setting, or its removal, gives the
+	// lock.
+	StatusOverLimit Status = 22
+	// StatusStaleLimits: the command's stamp is older than that of an earlier command. The result is not cached.
+	StatusStaleLimits Status = 23
 )
 
 // AcquireState is the state of an acquire.

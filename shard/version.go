@@ -3,7 +3,7 @@ package shard
 import "math"
 
 // kindVersions has the cluster version that introduced each kind of command. Those of version 1 are omitted.
-var kindVersions = [256]uint32{KindRaiseToken: 2, KindTakeOver: 2}
+var kindVersions = [256]uint32{KindRaiseToken: 2, KindTakeOver: 2, KindApplyLimit: 3}
 
 // optionVersions has the cluster version that introduced each field of lockv1.HoldOptions, by field number.
 var optionVersions = []uint32{1: 1, 2: 1, 3: 1, 4: 1, 5: 1}
@@ -24,7 +24,7 @@ func (o Options) hasUnknown() bool { return o.parse().clusterVersion == unknownV
 // stop at it, because they do not know its kind, one of its fields or one of its options.
 func (c *Command) ClusterVersion() uint32 {
 	version := max(1, kindVersions[c.Kind], c.Options.parse().clusterVersion)
-	if c.Kind == KindAcquire && c.Owner != 0 {
+	if c.Kind == KindAcquire && (c.Owner != 0 || c.Mode == Counted && c.Limit == 0 || c.Setting != LimitStamp{}) {
 		return max(version, 3)
 	}
 	if c.Nonce != 0 || c.ClaimsUnowned || c.KeepsValue {

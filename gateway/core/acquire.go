@@ -140,7 +140,9 @@ func (a *acquireCall) onResult(result *nodev1.AcquireResult) {
 func (a *acquireCall) onEnded(e *nodev1.Ended) {
 	switch e.Reason {
 	case nodev1.EndReason_END_REASON_BUSY, nodev1.EndReason_END_REASON_WAIT_TIMEOUT:
-		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Reservation: e.Reservation, Fenced: true}, nil)
+		a.respond(&lockv1.AcquireResponse{
+			Holders: e.Holders, Reservation: e.Reservation, Paused: e.Paused, Fenced: true,
+		}, nil)
 	case nodev1.EndReason_END_REASON_CANCELLED:
 		a.fail(fail(codes.Aborted, reason.Cancelled, "", "",
 			"this acquire was cancelled; retry with a new seq or request_id"))
@@ -192,7 +194,7 @@ func (a *acquireCall) postpone() {
 
 func (a *acquireCall) queuedResponse() *lockv1.AcquireResponse {
 	return &lockv1.AcquireResponse{
-		Queued: true, Tag: a.tag.String(), Fenced: true,
+		Queued: true, Tag: a.tag.String(), Fenced: true, Paused: a.waiting.GetPaused(),
 		Holders: a.waiting.GetHolders(), Position: a.waiting.GetPosition(), Reservation: a.waiting.GetReservation(),
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
@@ -172,6 +173,9 @@ func (c *Core) startCall(cl *call) *lockv1.Failure {
 		return takeOver(cl, r)
 	case *lockv1.SetLimitRequest:
 		return setLimit(cl, r)
+	case *placementv1.AwaitLimitsRequest:
+		awaitLimits(cl, r)
+		return nil
 	case *lockv1.SetMinHoldRequest:
 		return setMinHold(cl, r)
 	case *lockv1.ListRequest:

@@ -143,15 +143,20 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 		return p, invalid("mode", fmt.Sprintf("must be exclusive (1), shared (2) or counted (3) (is %d)", p.mode))
 	}
 	if p.mode == lockv1.Mode_MODE_COUNTED {
-		if limit == nil || *limit == 0 || *limit > lockv1.MaxPermits {
-			return p, invalid("limit", fmt.Sprintf("must be 1 to %d for a counted lock", lockv1.MaxPermits))
+		if limit != nil && (*limit == 0 || *limit > lockv1.MaxPermits) {
+			return p, invalid("limit", fmt.Sprintf("must be 1 to %d, or omitted if a setting has the limit (is %d)",
+				lockv1.MaxPermits, *limit))
 		}
-		p.limit = *limit
+		p.limit = m.GetLimit()
 		if permits != nil {
 			p.permits = *permits
 		}
-		if p.permits == 0 || p.permits > p.limit {
-			return p, invalid("permits", fmt.Sprintf("must be 1 to limit, which is %d (is %d)", p.limit, p.permits))
+		if most := cmp.Or(p.limit, lockv1.MaxPermits); p.permits == 0 || p.permits > most {
+			bound := fmt.Sprint(most)
+			if p.limit != 0 {
+				bound = "limit, which is " + bound
+			}
+			return p, invalid("permits", fmt.Sprintf("must be 1 to %s (is %d)", bound, p.permits))
 		}
 	} else {
 		if limit != nil {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -60,6 +61,9 @@ type Manager struct {
 	// table indexes quotas, which are those of the last map. Most maps do not change them.
 	quotas *placementv1.Quotas
 	table  *quota.Table
+	// permitLimits indexes limits in the same way.
+	limits       *placementv1.Limits
+	permitLimits worker.PermitLimits
 }
 
 // ErrRemoved means that the placement map lists the node neither as a member nor as absent.
@@ -134,6 +138,13 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 		mg.table = quota.NewTable(quotas)
 	}
 	mg.quotas = quotas
+	limits := m.GetSettings().GetLimits()
+	if m.LimitsGeneration != mg.permitLimits.Generation || !proto.Equal(limits, mg.limits) {
+		mg.permitLimits = worker.PermitLimits{
+			Generation: m.LimitsGeneration, Table: limit.NewTable(placement.ActiveLimits(m)),
+		}
+	}
+	mg.limits = limits
 	var drained []worker.NodeID
 	for _, n := range m.Nodes {
 		if !placement.Active(n) {
@@ -143,7 +154,7 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 	for i := range byWorker {
 		byWorker[i] = &worker.Placement{
 			Generation: m.Generation, ClusterVersion: m.ClusterVersion, TokenLead: m.TokenLead, Drained: drained,
-			Quotas: mg.table,
+			Quotas: mg.table, PermitLimits: mg.permitLimits,
 		}
 	}
 	for _, s := range m.Shards {

@@ -29,6 +29,7 @@
 //	      checkpointer     lease checkpoints
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
+//	      limitSweep       gives counted locks the limits of the settings
 //	      fastServer       the fast tier's locks
 //	      fastFetch        copies the predecessor's fast locks
 //	      stateShares      each account's share of the state's limits
@@ -216,6 +217,11 @@
 //	    it has imported, and it imports each chunk at most once.
 //	W26 A blocked FindFree wakes by the next tick after one of its names has become free or busy, or has left the
 //	    shard. That includes a delay that ends without an entry, and an entry that does not name the lock.
+//	W27 A counted acquire carries the setting that the leader's map has when the entry is encoded. The shard rejects
+//	    the stamp of a leader whose map lacks a change that the shard has applied, so no limit returns to an
+//	    earlier value.
+//	W28 A sweep is settled only if the shard has applied the generation of the leader's limits, and every counted
+//	    lock has those limits, including frozen locks. A leader freezes no span unless its sweep is settled.
 //
 // # Time
 //

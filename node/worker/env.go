@@ -12,9 +12,11 @@ type env struct {
 	cfg            Config
 	now            Time
 	ticks          uint64
-	in             *Input // nil between steps
-	clusterVersion uint32 // of the last Placement
-	tokenLead      uint64 // of the last Placement
+	in             *Input       // nil between steps
+	clusterVersion uint32       // of the last Placement
+	tokenLead      uint64       // of the last Placement
+	mapGeneration  uint64       // of the last Placement
+	permitLimits   PermitLimits // of the last Placement
 	clocks         peerClocks
 	numReplicas    int
 	condition      condition

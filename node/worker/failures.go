@@ -198,9 +198,16 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f.Detail.Field, f.Detail.Rule = "mode", "must be compatible with the mode in use"
 	case shard.StatusPermitLimitMismatch:
 		f = fail(codes.FailedPrecondition, reason.LimitMismatch,
-			"the lock is in use with limit %d; pass that limit, or change it first with mortise lock set-limit",
+			"the lock is in use with limit %d; pass that limit, or set a limit for all callers with mortise lock "+
+				"set-limit",
 			res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
+	case shard.StatusNoLimit:
+		f = noLimit(o.name)
+	case shard.StatusOverLimit:
+		f = r.overLimit(o.name)
+	case shard.StatusStaleLimits:
+		f = limitsPending(r.shard)
 	case shard.StatusLimitExceeded:
 		f = r.limitReached(res.LimitName, res.LimitValue)
 	default:

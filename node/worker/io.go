@@ -99,6 +99,8 @@ type Placement struct {
 	Drained []NodeID
 	// Quotas are the cluster's quotas. Nil keeps the current ones.
 	Quotas *quota.Table
+	// PermitLimits must keep its table while the limits do not change.
+	PermitLimits PermitLimits
 }
 
 // PlacedShard lists a shard's replicas, in map order.

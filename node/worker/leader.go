@@ -39,6 +39,7 @@ type leader struct {
 	fast        fastServer
 	fetch       fastFetch
 	shares      stateShares
+	sweep       limitSweep
 	stats       loadStats
 }
 
@@ -66,8 +67,10 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		reads:       reader{termEnv: t, dispatch: l.dispatchRead, budget: newQueueBudget(limits.ReadBytes)},
 		watches: watcher{termEnv: t, schedule: l.scheduleRead, budget: &w.watchBudget,
 			byName: map[string]*watchedLock{}},
-		lists:  lister{termEnv: t},
-		source: migrationSource{termEnv: t, proposer: &l.proposer, leases: &l.leases, lists: &l.lists},
+		lists: lister{termEnv: t},
+		source: migrationSource{termEnv: t, proposer: &l.proposer, leases: &l.leases, lists: &l.lists,
+			sweep: &l.sweep},
+		sweep: limitSweep{termEnv: t, proposer: &l.proposer},
 		fast: fastServer{termEnv: t, quotas: &w.quotas, budget: &w.fastBudget, fetch: &l.fetch, retired: &r.retired,
 			table: fastlock.NewTable(&w.fastBudget)},
 		fetch: fastFetch{termEnv: t, table: &l.fast.table, fetches: &w.fastFetches},
@@ -128,6 +131,7 @@ func (l *leader) idle() bool {
 func (l *leader) advance() {
 	l.leases.advance()
 	l.transfer.advance()
+	l.sweep.advance()
 	l.source.advance()
 	l.sm.propose(&l.proposer)
 	l.reads.advance()
@@ -189,13 +193,17 @@ func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 		}
 	case shard.KindWaitTimeout, shard.KindDropIdle, shard.KindEndLockDelay:
 		l.proposer.timerApplied()
+	case shard.KindApplyLimit:
+		l.sweep.applied(res)
 	case shard.KindCheckpoint:
 		l.leases.checkpointApplied(res)
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		l.source.applied(o, res, proposed)
 		l.fast.applied(o.kind)
+		l.sweep.migrated(o.kind)
 	case shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan, shard.KindActivate:
 		l.fast.applied(o.kind)
+		l.sweep.migrated(o.kind)
 		l.out.complete(CallResult{ID: o.call, Step: new(*res)})
 	default:
 		l.responder.complete(o, res, proposed)

@@ -26,6 +26,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 	}
 	w.mapGeneration, w.clusterVersion, w.tokenLead = p.Generation, p.ClusterVersion, p.TokenLead
 	w.setQuotas(p.Quotas)
+	w.setPermitLimits(p.PermitLimits)
 	w.condition.drained = p.Drained
 	listed := make(map[shard.ID][]Peer, len(p.Shards))
 	for _, s := range p.Shards {

@@ -45,6 +45,7 @@ type migrationSource struct {
 	proposer *proposer
 	leases   *lessor
 	lists    *lister
+	sweep    *limitSweep
 
 	job migrationJob
 	// span may belong to a migration other than the current job's, if an earlier leader froze it.
@@ -275,7 +276,7 @@ func (s *migrationSource) advanceJob() {
 		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{
 			ID: req.Migration, CompletedBelow: req.Migration, Peer: s.shard,
 		})
-	case s.proposer.canPropose():
+	case s.proposer.canPropose() && s.sweep.settled(): // W28
 		s.freeze()
 	}
 }

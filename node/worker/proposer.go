@@ -295,6 +295,9 @@ func (p *proposer) flush() {
 				size, count = size+qs[0].size, count+1
 				next.ops = append(next.ops, qs[0].op)
 				batch.Commands = append(batch.Commands, qs[0].cmd)
+				if c := &batch.Commands[len(batch.Commands)-1]; c.NeedsStamp() {
+					c.Setting = p.limitStamp(c.Name)
+				}
 				qs = qs[1:]
 			}
 			return qs

@@ -10,6 +10,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
+	"google.golang.org/protobuf/proto"
 )
 
 // reader serves the requests that need a ReadIndex round (W3).
@@ -200,6 +201,8 @@ func (l *leader) serveRead(it *readItem) {
 			resp.Result = &nodev1.Response_CheckToken{CheckToken: &lockv1.CheckTokenResponse{
 				Current: l.m.CheckToken(op.CheckToken.Name, shard.Token(op.CheckToken.Token))}}
 		}
+	case *nodev1.Request_CheckLimits:
+		l.sweep.check(op.CheckLimits, resp)
 	case *nodev1.Request_Fast:
 		l.fast.serve(it.req, resp)
 	case *nodev1.Request_HoldCheck:
@@ -247,6 +250,10 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
 		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(t.shard),
 		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: t.newVersion(v.Version, v.Reservation).String()}
+	if v.Mode == 0 || v.Mode == shard.Counted {
+		d.LimitSetting = proto.CloneOf(t.permitLimits.Table.Lookup(v.Name))
+		d.PermitsHeld, d.OverriddenLimit = v.Permits, v.OverriddenLimit
+	}
 	if d.DelayedMs > 0 {
 		d.MinHoldToken, d.MinHoldOwner = uint64(v.MinHoldToken), v.MinHoldOwner.Hex()
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
@@ -116,7 +117,7 @@ func (r *shardEnv) usageOf(c *shard.Command) (string, shard.Usage) {
 func isRead(req *nodev1.Request) bool {
 	switch req.Op.(type) {
 	case *nodev1.Request_Describe, *nodev1.Request_List, *nodev1.Request_CheckToken, *nodev1.Request_ListRegistrations,
-		*nodev1.Request_FindFree:
+		*nodev1.Request_FindFree, *nodev1.Request_CheckLimits:
 		return true
 	}
 	return false
@@ -154,6 +155,9 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 		c.Kind, c.Name, c.Token, c.Options = shard.KindTakeOver, q.Name, shard.Token(q.Token), shard.Options(q.Options)
 		c.Client, c.Owner, c.Actor, c.Comment = q.Client, shard.Owner(q.Owner), q.Actor, q.Reason
 	case *nodev1.Request_SetLimit:
+		if r.clusterVersion >= limit.Version { // the gateway's map is older
+			return fail(codes.Aborted, reason.LimitsPending, "an upgrade has just been finalized; repeat the call")
+		}
 		c.Kind, c.Name, c.Limit = shard.KindSetLimit, op.SetLimit.Name, op.SetLimit.Limit
 	case *nodev1.Request_SetMinHold:
 		q := op.SetMinHold

@@ -133,7 +133,8 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{
 			Position: uint64(res.Position), Shard: uint32(rs.shard), Reservation: rs.reservationOf(o.name),
-			Registration: uint64(o.reg), Epoch: res.Epoch, Holders: holders(res.Holders)}}}
+			Registration: uint64(o.reg), Epoch: res.Epoch, Holders: holders(res.Holders),
+			Paused: rs.explainPause(o.name)}}}
 	}
 	delete(rs.waiters, key)
 	if res.State == shard.AcquireGranted {
@@ -176,7 +177,7 @@ func (rs *responder) granted(
 func (rs *responder) ended(name string, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
 	e := &nodev1.Ended{Reason: endReason(reason), Holders: holders(hs)}
 	if reason == shard.ReasonBusy || reason == shard.ReasonWaitTimeout {
-		e.Reservation = rs.reservationOf(name)
+		e.Reservation, e.Paused = rs.reservationOf(name), rs.explainPause(name)
 	}
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{Ended: e}}
 }
@@ -202,7 +203,11 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 		}
 	case shard.EventWaitEnded:
 		for _, w := range rs.takeWaitersOf(ev) {
-			rs.sendAcquire(w.stream, w.id, rs.ended(ev.Name, ev.Reason, ev.Holders))
+			if ev.Status != shard.StatusOK {
+				rs.rejectResult(&op{stream: w.stream, id: w.id, name: ev.Name}, &shard.Result{Status: ev.Status})
+			} else {
+				rs.sendAcquire(w.stream, w.id, rs.ended(ev.Name, ev.Reason, ev.Holders))
+			}
 		}
 	case shard.EventRegistrationEnded:
 		delete(rs.streams, ev.Registration)

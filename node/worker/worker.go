@@ -40,7 +40,6 @@ type Worker struct {
 	fastBudget  fastlock.Budget
 	fastFetches int
 
-	mapGeneration   uint64 // of the last Placement
 	destroyed       []destroyedReplica
 	abandonedWrites []string // snapshot files still being written for destroyed replicas
 

@@ -120,6 +120,7 @@ var remedies = map[string]string{
 	reason.IssuerUnavailable: issuerAdvice,
 	reason.Overloaded:        "Limit the busiest clients with a quota, or add nodes.",
 	reason.ShardOverloaded:   "Limit the busiest clients with a quota, or split the busiest shard.",
+	reason.LimitsPending:     "A shard's leader lacks the newest limits. Repair its node's links to the other nodes.",
 	reason.Frozen:            "A migration is blocked. Repair the link between its two shards' leaders.",
 }
 

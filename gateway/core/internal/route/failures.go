@@ -52,6 +52,10 @@ func (s *Shard) TimeoutFailure(r *Request) *lockv1.Failure {
 	if !r.Frozen {
 		return s.d.Unreachable(s.ID)
 	}
+	if r.awaitsLimits {
+		return s.failure(codes.Unavailable, reason.LimitsPending, RetryAfterMS,
+			fmt.Sprintf("timed out waiting for the leader of shard %d to learn the newest limits; retry later", s.ID))
+	}
 	dest := "another shard"
 	if r.frozenDest != 0 {
 		dest = fmt.Sprintf("shard %d", r.frozenDest)

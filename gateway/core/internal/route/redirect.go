@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -142,13 +143,15 @@ func (q *frozenQueue) blocks(r *Request) bool {
 	return ok && r.byName && first < r.Seq
 }
 
-func (s *Shard) onFrozen(r *Request, dest shard.ID) {
-	if r.FailFast && !r.Ambiguous { // a migration can stall although this shard responds
+// onFrozen delays a request that has had no effect because of a migration or a change of limits. Both are brief.
+func (s *Shard) onFrozen(r *Request, resp *nodev1.Response) {
+	r.awaitsLimits = reason.Of(resp.Failure) == reason.LimitsPending
+	if r.FailFast && !r.Ambiguous && !r.awaitsLimits { // a migration can stall although this shard responds
 		r.Stop()
 		r.Owner.OnResponse(&nodev1.Response{Failure: s.stalled("is migrating the lock")})
 		return
 	}
-	s.backoff, s.hops, r.Frozen, r.frozenDest = 0, 0, true, dest
+	s.backoff, s.hops, r.Frozen, r.frozenDest = 0, 0, true, shard.ID(resp.MovedTo)
 	s.delay(r)
 }
 

@@ -57,8 +57,8 @@ type Request struct {
 	Seq uint64
 	// Waiting is set if the latest attempt was reported as queued for the lock, or is a blocking read.
 	Waiting bool
-	// Frozen is set while the request is being retried because of FROZEN.
-	Frozen bool
+	// Frozen is set while the request is being retried because of FROZEN or, with awaitsLimits, of LIMITS_PENDING.
+	Frozen, awaitsLimits bool
 
 	frozenDest shard.ID // destination of the migration, or 0 if the shard did not name it
 	delayed    bool     // in its shard's frozenQueue

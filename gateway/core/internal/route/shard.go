@@ -249,9 +249,9 @@ func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
 		s.silence.onResponse(r.Seq, s.d.timers.Now)
 		s.onMoved(r, shard.ID(resp.MovedTo))
 		return
-	case reason.Frozen:
+	case reason.Frozen, reason.LimitsPending:
 		s.silence.onResponse(r.Seq, s.d.timers.Now)
-		s.onFrozen(r, shard.ID(resp.MovedTo))
+		s.onFrozen(r, resp)
 		return
 	case reason.NotLeader, reason.NoLeader:
 		if s.LeaderID == n.ID {
