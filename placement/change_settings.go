@@ -21,7 +21,7 @@ var ErrAdminsChanged error = &RuleError{
 
 // changeSettings applies all edits or none. A request that changes nothing succeeds whatever it has seen.
 func (m *mutableMap) changeSettings(c *placementv1.ChangeSettingsRequest) (bool, error) {
-	if err := cmp.Or(checkEdits(c), CheckActor(c.Actor, c.Reason)); err != nil {
+	if err := cmp.Or(checkEdits(c), CheckActor(c.Actor, c.Reason), checkLimitEdits(m.Map, c)); err != nil {
 		return false, err
 	}
 	d := draftOf(m.Map)
@@ -41,6 +41,11 @@ func (m *mutableMap) changeSettings(c *placementv1.ChangeSettingsRequest) (bool,
 	}
 	if len(changing) == 0 {
 		return false, nil
+	}
+	if c.Forced {
+		if err := checkForced(m.Map, changing); err != nil {
+			return false, err
+		}
 	}
 	if err := checkSeen(m.Map, tested); err != nil {
 		return false, err

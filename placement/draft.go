@@ -16,6 +16,7 @@ type draft struct {
 	issuers                    []*placementv1.Issuer
 	identities                 []*placementv1.Identity
 	quotas                     []*placementv1.Quota
+	limits                     []*placementv1.Limit
 	pins                       []*placementv1.Pin
 	patterns                   []string
 	keys, certificates, tokens []string
@@ -29,6 +30,7 @@ func draftOf(m *placementv1.Map) *draft {
 		teams: slices.Clone(m.GetTeams()), pins: slices.Clone(m.GetPins()),
 		issuers: slices.Clone(doc.GetIssuers()), identities: slices.Clone(doc.GetIdentities()),
 		quotas:   slices.Clone(m.GetSettings().GetQuotas().GetQuotas()),
+		limits:   slices.Clone(m.GetSettings().GetLimits().GetLimits()),
 		patterns: slices.Clone(m.GetSettings().GetStrictOnly().GetPatterns()),
 		keys:     slices.Clone(revoked.GetKeys()), certificates: slices.Clone(revoked.GetCertificates()),
 		tokens: slices.Clone(revoked.GetTokens()), claims: slices.Clone(revoked.GetOidc()),
@@ -46,7 +48,7 @@ func (d *draft) list() []*placementv1.Setting {
 			all = append(all, Listed(Key{kind, name}))
 		}
 	}
-	return appendSettings(all, d.claims)
+	return appendSettings(appendSettings(all, d.claims), d.limits)
 }
 
 func appendSettings[V proto.Message](all []*placementv1.Setting, values []V) []*placementv1.Setting {
@@ -73,6 +75,7 @@ func (d *draft) without(other *draft) *draft {
 		pins: unshared(d.pins, other.pins), patterns: unshared(d.patterns, other.patterns),
 		keys: unshared(d.keys, other.keys), certificates: unshared(d.certificates, other.certificates),
 		tokens: unshared(d.tokens, other.tokens), claims: unshared(d.claims, other.claims),
+		limits: unshared(d.limits, other.limits),
 	}
 }
 
@@ -98,6 +101,8 @@ func (d *draft) get(k Key) *placementv1.Setting {
 		return getElement(d.identities, (*placementv1.Identity).GetName, k.Name)
 	case KindClientQuota, KindNameQuota, KindPrefixQuota:
 		return getElement(d.quotas, quotaKey, k)
+	case KindLimit:
+		return getElement(d.limits, (*placementv1.Limit).GetPattern, k.Name)
 	case KindPin:
 		return getElement(d.pins, (*placementv1.Pin).GetPrefix, k.Name)
 	case KindRevokedClaim:
@@ -133,6 +138,8 @@ func (d *draft) put(s *placementv1.Setting) {
 		}
 	case KindClientQuota, KindNameQuota, KindPrefixQuota:
 		d.quotas = putElement(d.quotas, quotaKey, k, s.GetQuota(), present)
+	case KindLimit:
+		d.limits = putElement(d.limits, (*placementv1.Limit).GetPattern, k.Name, s.GetLimit(), present)
 	case KindPin:
 		d.pins = putElement(d.pins, (*placementv1.Pin).GetPrefix, k.Name, s.GetPin(), present)
 	case KindRevokedClaim:
@@ -215,7 +222,15 @@ func (d *draft) settings(old *placementv1.Settings) *placementv1.Settings {
 			next.StrictOnly = &placementv1.StrictOnly{Patterns: d.patterns}
 		}
 	}
-	if next.Policy == old.GetPolicy() && next.Quotas == old.GetQuotas() && next.StrictOnly == old.GetStrictOnly() {
+	if !slices.Equal(d.limits, next.Limits.GetLimits()) {
+		next.Limits = nil
+		if len(d.limits) > 0 {
+			slices.SortFunc(d.limits, compareLimits)
+			next.Limits = &placementv1.Limits{Limits: d.limits}
+		}
+	}
+	if next.Policy == old.GetPolicy() && next.Quotas == old.GetQuotas() && next.StrictOnly == old.GetStrictOnly() &&
+		next.Limits == old.GetLimits() {
 		return old
 	}
 	return next

@@ -91,5 +91,6 @@ func Import(m *placementv1.Map, e *placementv1.ClusterExport) (*placementv1.Map,
 	if proto.Size(b) == 0 {
 		next.Settings.Balance = nil
 	}
+	next.markLimits(m)
 	return next.Map, Validate(next.Map)
 }

@@ -18,21 +18,24 @@ const (
 	MaxChangesBytes = 1 << 20
 )
 
-// An admin of a prefix may make maxTenantChanges changes within tenantChangeWindow.
+// An identity that does not administer the cluster may make maxTenantChanges changes within tenantChangeWindow.
 const (
 	maxTenantChanges   = 200
 	tenantChangeWindow = 24 * time.Hour
 )
 
-// checkTenantChanges rejects a change of a pin by an identity that does not administer the cluster and has used up its
-// share of the history. Such an identity could otherwise displace the changes of all other teams within seconds.
+// checkTenantChanges rejects a change of a pin or a limit by an identity that does not administer the cluster and has
+// used up its share of the history. Such an identity could otherwise displace the changes of all other teams within
+// seconds.
 func checkTenantChanges(m *placementv1.Map, e *placementv1.Command) error {
 	actor := cmp.Or(e.GetSetPin().GetActor(), e.GetRemovePin().GetActor())
-	if actor == "" || e.UnixMs == 0 { // a preview has no time
+	id := find(m.Settings.GetPolicy().GetIdentities(), func(id *placementv1.Identity) bool { return id.Name == actor })
+	if q := e.GetChangeSettings(); q.GetForced() {
+		actor = q.Actor
+	} else if id == nil || isAdmin(id) {
 		return nil
 	}
-	id := find(m.Settings.GetPolicy().GetIdentities(), func(id *placementv1.Identity) bool { return id.Name == actor })
-	if id == nil || isAdmin(id) {
+	if e.UnixMs == 0 { // a preview has no time
 		return nil
 	}
 	recent := 0
@@ -42,8 +45,8 @@ func checkTenantChanges(m *placementv1.Map, e *placementv1.Command) error {
 		}
 	}
 	if recent >= maxTenantChanges {
-		return ruleErrorf("actor", "%s may make at most %d changes of pins in %.0f hours: wait, or ask an admin of "+
-			"the cluster", actor, maxTenantChanges, tenantChangeWindow.Hours())
+		return ruleErrorf("actor", "%s may make at most %d changes of pins and limits in %.0f hours: wait, or ask an "+
+			"admin of the cluster", actor, maxTenantChanges, tenantChangeWindow.Hours())
 	}
 	return nil
 }

@@ -113,6 +113,7 @@ func change(m *placementv1.Map, c Command, withoutProposer bool) (*placementv1.M
 	}
 	next.Generation++
 	next.recordChange(m, entryOf(c))
+	next.markLimits(m)
 	// Validate catches violations that the command did not check. It is deterministic, so all replicas reject
 	// alike.
 	if err := validate(next.Map, m); err != nil {

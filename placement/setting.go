@@ -34,6 +34,7 @@ var kindNames = map[placementv1.SettingKind]string{
 	KindNameQuota: "name quota", KindPrefixQuota: "prefix quota", KindPin: "pin",
 	KindStrictOnly: "strict-only pattern", KindRevokedKey: "revoked key",
 	KindRevokedCertificate: "revoked certificate", KindRevokedToken: "revoked token", KindRevokedClaim: "revoked claim",
+	KindLimit: "limit",
 }
 
 // Key identifies a setting. It is the comparable form of placementv1.SettingKey.
@@ -96,8 +97,8 @@ func claimName(c *placementv1.ClaimMatch) string {
 	return c.GetIssuer() + " " + claimEscaper.Replace(cmp.Or(c.GetClaim(), "sub")) + "=" + c.GetValue()
 }
 
-// SettingOf returns the setting whose value is v: a team, an issuer, an identity, a quota, a pin or a revoked claim.
-// The setting shares memory with v.
+// SettingOf returns the setting whose value is v: a team, an issuer, an identity, a quota, a limit, a pin or a revoked
+// claim. The setting shares memory with v.
 func SettingOf(v proto.Message) *placementv1.Setting {
 	var k Key
 	s := new(placementv1.Setting)
@@ -114,6 +115,8 @@ func SettingOf(v proto.Message) *placementv1.Setting {
 		k, s.Value = Key{KindIdentity, v.GetName()}, &placementv1.Setting_Identity{Identity: v}
 	case *placementv1.Quota:
 		k, s.Value = quotaKey(v), &placementv1.Setting_Quota{Quota: v}
+	case *placementv1.Limit:
+		k, s.Value = Key{KindLimit, v.GetPattern()}, &placementv1.Setting_Limit{Limit: v}
 	case *placementv1.Pin:
 		k, s.Value = Key{KindPin, v.GetPrefix()}, &placementv1.Setting_Pin{Pin: &placementv1.Pin{
 			Prefix: v.GetPrefix(), Region: v.GetRegion(), Fallbacks: v.GetFallbacks(), Automatic: v.GetAutomatic(),
@@ -145,6 +148,8 @@ func valueOf(s *placementv1.Setting) proto.Message {
 		return v.Identity
 	case *placementv1.Setting_Quota:
 		return v.Quota
+	case *placementv1.Setting_Limit:
+		return v.Limit
 	case *placementv1.Setting_Pin:
 		return v.Pin
 	case *placementv1.Setting_Claim:

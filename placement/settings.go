@@ -105,6 +105,11 @@ func validateSettings(m, earlier *placementv1.Map) error {
 			return ruleErrorf("quotas", "must be valid: %v", err)
 		}
 	}
+	if s.GetLimits() != known.GetLimits() {
+		if err := validateLimits(m); err != nil {
+			return err
+		}
+	}
 	if !sameTeams {
 		if err := validateTeams(m); err != nil {
 			return err
@@ -123,6 +128,8 @@ func CheckSettings(all []*placementv1.Setting) error {
 			d.teams = append(d.teams, v.Team)
 		case *placementv1.Setting_Quota:
 			d.quotas = append(d.quotas, v.Quota)
+		case *placementv1.Setting_Limit:
+			d.limits = append(d.limits, v.Limit)
 		case *placementv1.Setting_Pin:
 			if v.Pin.Prefix == "" {
 				d.pins[0] = v.Pin
@@ -151,7 +158,7 @@ func checkSettingsSize(m *placementv1.Map) error {
 	}
 	size := proto.Size(&placementv1.Map{Teams: m.Teams, Settings: &placementv1.Settings{
 		Policy: &placementv1.Policy{Issuers: doc.GetIssuers(), Identities: doc.GetIdentities()},
-		Quotas: s.GetQuotas(), StrictOnly: s.GetStrictOnly(),
+		Quotas: s.GetQuotas(), StrictOnly: s.GetStrictOnly(), Limits: s.GetLimits(),
 	}})
 	if size > MaxSettingsBytes {
 		return ruleErrorf("settings", "must have at most %d bytes with the teams, got %d", MaxSettingsBytes, size)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 )
 
 const (
@@ -94,7 +95,10 @@ func validateTeams(m *placementv1.Map) error {
 		}
 		for _, key := range t.Keys {
 			k := KeyOf(key)
-			if k.Kind < KindIssuer || k.Kind > KindStrictOnly {
+			if k.Kind == KindLimit && VersionOf(m) < limit.Version {
+				return versionError(m, limit.Version)
+			}
+			if k.Kind != KindLimit && (k.Kind < KindIssuer || k.Kind > KindStrictOnly) {
 				return ruleErrorf("team", "%s must not own the %v", t.Name, k)
 			}
 			if other := owners[k]; other != "" && other != t.Name {

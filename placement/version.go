@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 	"google.golang.org/protobuf/reflect/protopath"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
@@ -47,6 +48,10 @@ var fieldVersions = map[protoreflect.FullName]uint32{
 	"mortise.placement.v1.Command.change_settings":   TeamsVersion,
 	"mortise.placement.v1.Command.unix_ms":           TeamsVersion,
 	"mortise.placement.v1.Policy.teams":              UnionVersion,
+
+	"mortise.placement.v1.Settings.limits":              limit.Version,
+	"mortise.placement.v1.Setting.limit":                limit.Version,
+	"mortise.placement.v1.ChangeSettingsRequest.forced": limit.Version,
 }
 
 // CheckProposal returns a *RuleError if the leader, whose map is m, must not propose c. It rejects what the cluster

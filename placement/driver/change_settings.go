@@ -42,6 +42,7 @@ func (d *Driver) ChangeSettings(
 func settingsResponse(m *placementv1.Map) *placementv1.ChangeSettingsResponse {
 	return &placementv1.ChangeSettingsResponse{
 		MapGeneration: m.Generation, Revision: placement.Revision(m), SettingsVersion: m.Settings.GetVersion(),
+		LimitsGeneration: m.LimitsGeneration,
 	}
 }
 

@@ -1416,6 +1416,69 @@ func (x *Limit) GetForced() bool {
 	return false
 }
 
+// LimitStatus is a limit with the facts that follow from the teams.
+type LimitStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Limit *Limit                 `protobuf:"bytes,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The team that owns the limit, if any.
+	Team string `protobuf:"bytes,2,opt,name=team,proto3" json:"team,omitempty"`
+	// Set if the limit is forced and does not apply: the pattern of the team's limit that covers it.
+	CoveredBy     string `protobuf:"bytes,3,opt,name=covered_by,json=coveredBy,proto3" json:"covered_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitStatus) Reset() {
+	*x = LimitStatus{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitStatus) ProtoMessage() {}
+
+func (x *LimitStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitStatus.ProtoReflect.Descriptor instead.
+func (*LimitStatus) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *LimitStatus) GetLimit() *Limit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
+func (x *LimitStatus) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
+}
+
+func (x *LimitStatus) GetCoveredBy() string {
+	if x != nil {
+		return x.CoveredBy
+	}
+	return ""
+}
+
 // AwaitLimitsRequest is a call that a gateway makes of its own core. It waits until the counted locks of all shards
 // have the limits of a map of at least this generation.
 type AwaitLimitsRequest struct {
@@ -1427,7 +1490,7 @@ type AwaitLimitsRequest struct {
 
 func (x *AwaitLimitsRequest) Reset() {
 	*x = AwaitLimitsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1502,7 @@ func (x *AwaitLimitsRequest) String() string {
 func (*AwaitLimitsRequest) ProtoMessage() {}
 
 func (x *AwaitLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1515,7 @@ func (x *AwaitLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitLimitsRequest.ProtoReflect.Descriptor instead.
 func (*AwaitLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AwaitLimitsRequest) GetGeneration() uint64 {
@@ -1472,7 +1535,7 @@ type AwaitLimitsResponse struct {
 
 func (x *AwaitLimitsResponse) Reset() {
 	*x = AwaitLimitsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1547,7 @@ func (x *AwaitLimitsResponse) String() string {
 func (*AwaitLimitsResponse) ProtoMessage() {}
 
 func (x *AwaitLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1560,7 @@ func (x *AwaitLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitLimitsResponse.ProtoReflect.Descriptor instead.
 func (*AwaitLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AwaitLimitsResponse) GetPendingShards() []uint32 {
@@ -1518,7 +1581,7 @@ type Display struct {
 
 func (x *Display) Reset() {
 	*x = Display{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1530,7 +1593,7 @@ func (x *Display) String() string {
 func (*Display) ProtoMessage() {}
 
 func (x *Display) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1543,7 +1606,7 @@ func (x *Display) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Display.ProtoReflect.Descriptor instead.
 func (*Display) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Display) GetName() string {
@@ -1565,7 +1628,7 @@ type StrictOnly struct {
 
 func (x *StrictOnly) Reset() {
 	*x = StrictOnly{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1577,7 +1640,7 @@ func (x *StrictOnly) String() string {
 func (*StrictOnly) ProtoMessage() {}
 
 func (x *StrictOnly) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1590,7 +1653,7 @@ func (x *StrictOnly) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StrictOnly.ProtoReflect.Descriptor instead.
 func (*StrictOnly) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StrictOnly) GetPatterns() []string {
@@ -1628,7 +1691,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1703,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1716,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1752,7 +1815,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1827,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1840,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Operator) GetId() uint64 {
@@ -1874,7 +1937,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +1949,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +1962,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -2004,7 +2067,7 @@ type Balance struct {
 
 func (x *Balance) Reset() {
 	*x = Balance{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2079,7 @@ func (x *Balance) String() string {
 func (*Balance) ProtoMessage() {}
 
 func (x *Balance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2092,7 @@ func (x *Balance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balance.ProtoReflect.Descriptor instead.
 func (*Balance) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Balance) GetPausedBy() string {
@@ -2099,7 +2162,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2174,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2187,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -2198,7 +2261,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2273,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2286,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Assignment) GetId() uint64 {
@@ -2254,7 +2317,7 @@ type Selector struct {
 
 func (x *Selector) Reset() {
 	*x = Selector{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2329,7 @@ func (x *Selector) String() string {
 func (*Selector) ProtoMessage() {}
 
 func (x *Selector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2342,7 @@ func (x *Selector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Selector.ProtoReflect.Descriptor instead.
 func (*Selector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Selector) GetPrefix() string {
@@ -2325,7 +2388,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2400,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2413,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Replica) GetId() uint64 {
@@ -2408,7 +2471,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2483,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2496,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Pin) GetPrefix() string {
@@ -2517,7 +2580,7 @@ type SetPinRequest struct {
 
 func (x *SetPinRequest) Reset() {
 	*x = SetPinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2592,7 @@ func (x *SetPinRequest) String() string {
 func (*SetPinRequest) ProtoMessage() {}
 
 func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2605,7 @@ func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinRequest.ProtoReflect.Descriptor instead.
 func (*SetPinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetPinRequest) GetPrefix() string {
@@ -2610,7 +2673,7 @@ type Fallbacks struct {
 
 func (x *Fallbacks) Reset() {
 	*x = Fallbacks{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2685,7 @@ func (x *Fallbacks) String() string {
 func (*Fallbacks) ProtoMessage() {}
 
 func (x *Fallbacks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2698,7 @@ func (x *Fallbacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fallbacks.ProtoReflect.Descriptor instead.
 func (*Fallbacks) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Fallbacks) GetRegions() []string {
@@ -2656,7 +2719,7 @@ type SetPinResponse struct {
 
 func (x *SetPinResponse) Reset() {
 	*x = SetPinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +2731,7 @@ func (x *SetPinResponse) String() string {
 func (*SetPinResponse) ProtoMessage() {}
 
 func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +2744,7 @@ func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinResponse.ProtoReflect.Descriptor instead.
 func (*SetPinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetPinResponse) GetMapGeneration() uint64 {
@@ -2712,7 +2775,7 @@ type RemovePinRequest struct {
 
 func (x *RemovePinRequest) Reset() {
 	*x = RemovePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2787,7 @@ func (x *RemovePinRequest) String() string {
 func (*RemovePinRequest) ProtoMessage() {}
 
 func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2800,7 @@ func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinRequest.ProtoReflect.Descriptor instead.
 func (*RemovePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemovePinRequest) GetPrefix() string {
@@ -2778,7 +2841,7 @@ type RemovePinResponse struct {
 
 func (x *RemovePinResponse) Reset() {
 	*x = RemovePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2790,7 +2853,7 @@ func (x *RemovePinResponse) String() string {
 func (*RemovePinResponse) ProtoMessage() {}
 
 func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2803,7 +2866,7 @@ func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinResponse.ProtoReflect.Descriptor instead.
 func (*RemovePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemovePinResponse) GetMapGeneration() uint64 {
@@ -2836,7 +2899,7 @@ type PromotePinRequest struct {
 
 func (x *PromotePinRequest) Reset() {
 	*x = PromotePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2848,7 +2911,7 @@ func (x *PromotePinRequest) String() string {
 func (*PromotePinRequest) ProtoMessage() {}
 
 func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2861,7 +2924,7 @@ func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinRequest.ProtoReflect.Descriptor instead.
 func (*PromotePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PromotePinRequest) GetPrefix() string {
@@ -2905,7 +2968,7 @@ type PromotePinResponse struct {
 
 func (x *PromotePinResponse) Reset() {
 	*x = PromotePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +2980,7 @@ func (x *PromotePinResponse) String() string {
 func (*PromotePinResponse) ProtoMessage() {}
 
 func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +2993,7 @@ func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinResponse.ProtoReflect.Descriptor instead.
 func (*PromotePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PromotePinResponse) GetMapGeneration() uint64 {
@@ -2967,7 +3030,7 @@ type RemoveRegionRequest struct {
 
 func (x *RemoveRegionRequest) Reset() {
 	*x = RemoveRegionRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3042,7 @@ func (x *RemoveRegionRequest) String() string {
 func (*RemoveRegionRequest) ProtoMessage() {}
 
 func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3055,7 @@ func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRegionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RemoveRegionRequest) GetRegion() string {
@@ -3026,7 +3089,7 @@ type RemoveRegionResponse struct {
 
 func (x *RemoveRegionResponse) Reset() {
 	*x = RemoveRegionResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3101,7 @@ func (x *RemoveRegionResponse) String() string {
 func (*RemoveRegionResponse) ProtoMessage() {}
 
 func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3114,7 @@ func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRegionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RemoveRegionResponse) GetMapGeneration() uint64 {
@@ -3075,7 +3138,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3150,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3163,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FinalizeUpgradeRequest) GetVersion() uint32 {
@@ -3133,7 +3196,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3145,7 +3208,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3158,7 +3221,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FinalizeUpgradeResponse) GetMapGeneration() uint64 {
@@ -3176,7 +3239,7 @@ type ExportClusterRequest struct {
 
 func (x *ExportClusterRequest) Reset() {
 	*x = ExportClusterRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3251,7 @@ func (x *ExportClusterRequest) String() string {
 func (*ExportClusterRequest) ProtoMessage() {}
 
 func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3264,7 @@ func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 type ExportClusterResponse struct {
@@ -3215,7 +3278,7 @@ type ExportClusterResponse struct {
 
 func (x *ExportClusterResponse) Reset() {
 	*x = ExportClusterResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3227,7 +3290,7 @@ func (x *ExportClusterResponse) String() string {
 func (*ExportClusterResponse) ProtoMessage() {}
 
 func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3240,7 +3303,7 @@ func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ExportClusterResponse) GetExport() *ClusterExport {
@@ -3277,7 +3340,7 @@ type ClusterExport struct {
 
 func (x *ClusterExport) Reset() {
 	*x = ClusterExport{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3352,7 @@ func (x *ClusterExport) String() string {
 func (*ClusterExport) ProtoMessage() {}
 
 func (x *ClusterExport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3365,7 @@ func (x *ClusterExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterExport.ProtoReflect.Descriptor instead.
 func (*ClusterExport) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ClusterExport) GetClusterId() string {
@@ -3388,7 +3451,7 @@ type Rehoming struct {
 
 func (x *Rehoming) Reset() {
 	*x = Rehoming{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3463,7 @@ func (x *Rehoming) String() string {
 func (*Rehoming) ProtoMessage() {}
 
 func (x *Rehoming) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3476,7 @@ func (x *Rehoming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rehoming.ProtoReflect.Descriptor instead.
 func (*Rehoming) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Rehoming) GetNames() uint64 {
@@ -3487,7 +3550,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3499,7 +3562,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3512,7 +3575,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 type ListPinsResponse struct {
@@ -3531,7 +3594,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3606,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3619,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinStatus {
@@ -3598,7 +3661,7 @@ type PinStatus struct {
 
 func (x *PinStatus) Reset() {
 	*x = PinStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3673,7 @@ func (x *PinStatus) String() string {
 func (*PinStatus) ProtoMessage() {}
 
 func (x *PinStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3686,7 @@ func (x *PinStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinStatus.ProtoReflect.Descriptor instead.
 func (*PinStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PinStatus) GetPin() *Pin {
@@ -3655,7 +3718,7 @@ type PrefixCallers struct {
 
 func (x *PrefixCallers) Reset() {
 	*x = PrefixCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3730,7 @@ func (x *PrefixCallers) String() string {
 func (*PrefixCallers) ProtoMessage() {}
 
 func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3743,7 @@ func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixCallers.ProtoReflect.Descriptor instead.
 func (*PrefixCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PrefixCallers) GetPrefix() string {
@@ -3720,7 +3783,7 @@ type RegionCallers struct {
 
 func (x *RegionCallers) Reset() {
 	*x = RegionCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +3795,7 @@ func (x *RegionCallers) String() string {
 func (*RegionCallers) ProtoMessage() {}
 
 func (x *RegionCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +3808,7 @@ func (x *RegionCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionCallers.ProtoReflect.Descriptor instead.
 func (*RegionCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RegionCallers) GetRegion() string {
@@ -3802,7 +3865,7 @@ type PinSuggestion struct {
 
 func (x *PinSuggestion) Reset() {
 	*x = PinSuggestion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3814,7 +3877,7 @@ func (x *PinSuggestion) String() string {
 func (*PinSuggestion) ProtoMessage() {}
 
 func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3827,7 +3890,7 @@ func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinSuggestion.ProtoReflect.Descriptor instead.
 func (*PinSuggestion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PinSuggestion) GetPrefix() string {
@@ -3898,7 +3961,7 @@ type RegionPairRTT struct {
 
 func (x *RegionPairRTT) Reset() {
 	*x = RegionPairRTT{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3910,7 +3973,7 @@ func (x *RegionPairRTT) String() string {
 func (*RegionPairRTT) ProtoMessage() {}
 
 func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3923,7 +3986,7 @@ func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
 func (*RegionPairRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RegionPairRTT) GetFromRegion() string {
@@ -3960,7 +4023,7 @@ type RecoverShardsRequest struct {
 
 func (x *RecoverShardsRequest) Reset() {
 	*x = RecoverShardsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3972,7 +4035,7 @@ func (x *RecoverShardsRequest) String() string {
 func (*RecoverShardsRequest) ProtoMessage() {}
 
 func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3985,7 +4048,7 @@ func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverShardsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
@@ -4020,7 +4083,7 @@ type Survivor struct {
 
 func (x *Survivor) Reset() {
 	*x = Survivor{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4095,7 @@ func (x *Survivor) String() string {
 func (*Survivor) ProtoMessage() {}
 
 func (x *Survivor) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4108,7 @@ func (x *Survivor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivor.ProtoReflect.Descriptor instead.
 func (*Survivor) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Survivor) GetShard() uint32 {
@@ -4072,7 +4135,7 @@ type RecoverShardsResponse struct {
 
 func (x *RecoverShardsResponse) Reset() {
 	*x = RecoverShardsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4084,7 +4147,7 @@ func (x *RecoverShardsResponse) String() string {
 func (*RecoverShardsResponse) ProtoMessage() {}
 
 func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4097,7 +4160,7 @@ func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverShardsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
@@ -4125,7 +4188,7 @@ type StartMigrationRequest struct {
 
 func (x *StartMigrationRequest) Reset() {
 	*x = StartMigrationRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4137,7 +4200,7 @@ func (x *StartMigrationRequest) String() string {
 func (*StartMigrationRequest) ProtoMessage() {}
 
 func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4150,7 +4213,7 @@ func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
 func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
@@ -4238,7 +4301,7 @@ type SplitShard struct {
 
 func (x *SplitShard) Reset() {
 	*x = SplitShard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4250,7 +4313,7 @@ func (x *SplitShard) String() string {
 func (*SplitShard) ProtoMessage() {}
 
 func (x *SplitShard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4263,7 +4326,7 @@ func (x *SplitShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShard.ProtoReflect.Descriptor instead.
 func (*SplitShard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SplitShard) GetShard() uint32 {
@@ -4298,7 +4361,7 @@ type MergeShards struct {
 
 func (x *MergeShards) Reset() {
 	*x = MergeShards{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4310,7 +4373,7 @@ func (x *MergeShards) String() string {
 func (*MergeShards) ProtoMessage() {}
 
 func (x *MergeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4323,7 +4386,7 @@ func (x *MergeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShards.ProtoReflect.Descriptor instead.
 func (*MergeShards) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MergeShards) GetFromShard() uint32 {
@@ -4350,7 +4413,7 @@ type IsolateName struct {
 
 func (x *IsolateName) Reset() {
 	*x = IsolateName{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4362,7 +4425,7 @@ func (x *IsolateName) String() string {
 func (*IsolateName) ProtoMessage() {}
 
 func (x *IsolateName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4375,7 +4438,7 @@ func (x *IsolateName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IsolateName.ProtoReflect.Descriptor instead.
 func (*IsolateName) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *IsolateName) GetName() string {
@@ -4395,7 +4458,7 @@ type StartMigrationResponse struct {
 
 func (x *StartMigrationResponse) Reset() {
 	*x = StartMigrationResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4407,7 +4470,7 @@ func (x *StartMigrationResponse) String() string {
 func (*StartMigrationResponse) ProtoMessage() {}
 
 func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4420,7 +4483,7 @@ func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
 func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *StartMigrationResponse) GetMigration() *Migration {
@@ -4453,7 +4516,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4528,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4541,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *InitRequest) GetNodes() uint32 {
@@ -4532,7 +4595,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4544,7 +4607,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4557,7 +4620,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *InitResponse) GetMap() *Map {
@@ -4571,14 +4634,16 @@ type GetMapRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Read from the meta shard's leader, so that the map reflects completed admin
 	// writes. Without a reachable leader the local copy is returned within 2 s.
-	Latest        bool `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`
+	Latest bool `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`
+	// Ask a gateway for GetMapResponse.limits.
+	Limits        bool `protobuf:"varint,2,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4655,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,12 +4668,19 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetMapRequest) GetLatest() bool {
 	if x != nil {
 		return x.Latest
+	}
+	return false
+}
+
+func (x *GetMapRequest) GetLimits() bool {
+	if x != nil {
+		return x.Limits
 	}
 	return false
 }
@@ -4620,14 +4692,16 @@ type GetMapResponse struct {
 	PossiblyStale bool `protobuf:"varint,2,opt,name=possibly_stale,json=possiblyStale,proto3" json:"possibly_stale,omitempty"`
 	// The caller may read only some prefixes, so the map has only the regions of nodes and shards, and the pins of those
 	// prefixes.
-	Restricted    bool `protobuf:"varint,40,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	Restricted bool `protobuf:"varint,40,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	// If requested: the limits under the prefixes that the caller may view, sorted by pattern.
+	Limits        []*LimitStatus `protobuf:"bytes,4,rep,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetMapResponse) Reset() {
 	*x = GetMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4713,7 @@ func (x *GetMapResponse) String() string {
 func (*GetMapResponse) ProtoMessage() {}
 
 func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4726,7 @@ func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapResponse.ProtoReflect.Descriptor instead.
 func (*GetMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetMapResponse) GetMap() *Map {
@@ -4676,6 +4750,13 @@ func (x *GetMapResponse) GetRestricted() bool {
 	return false
 }
 
+func (x *GetMapResponse) GetLimits() []*LimitStatus {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
 type WatchMapRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Send only maps newer than this.
@@ -4686,7 +4767,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +4779,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +4792,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WatchMapRequest) GetAfterGeneration() uint64 {
@@ -4730,7 +4811,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +4823,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +4836,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WatchMapResponse) GetMap() *Map {
@@ -4773,7 +4854,7 @@ type ClusterStatusRequest struct {
 
 func (x *ClusterStatusRequest) Reset() {
 	*x = ClusterStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4866,7 @@ func (x *ClusterStatusRequest) String() string {
 func (*ClusterStatusRequest) ProtoMessage() {}
 
 func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4879,7 @@ func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 type ClusterStatusResponse struct {
@@ -4821,7 +4902,7 @@ type ClusterStatusResponse struct {
 
 func (x *ClusterStatusResponse) Reset() {
 	*x = ClusterStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4833,7 +4914,7 @@ func (x *ClusterStatusResponse) String() string {
 func (*ClusterStatusResponse) ProtoMessage() {}
 
 func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4846,7 +4927,7 @@ func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*ClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ClusterStatusResponse) GetMap() *Map {
@@ -4938,7 +5019,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4950,7 +5031,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4963,7 +5044,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Health) GetRegion() string {
@@ -5094,7 +5175,7 @@ type ShardHealth struct {
 
 func (x *ShardHealth) Reset() {
 	*x = ShardHealth{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5106,7 +5187,7 @@ func (x *ShardHealth) String() string {
 func (*ShardHealth) ProtoMessage() {}
 
 func (x *ShardHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5119,7 +5200,7 @@ func (x *ShardHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
 func (*ShardHealth) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ShardHealth) GetShard() uint32 {
@@ -5225,7 +5306,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5237,7 +5318,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5250,7 +5331,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -5510,7 +5591,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5603,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5616,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Quarantine) GetPath() string {
@@ -5564,7 +5645,7 @@ type GatewayVersion struct {
 
 func (x *GatewayVersion) Reset() {
 	*x = GatewayVersion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5657,7 @@ func (x *GatewayVersion) String() string {
 func (*GatewayVersion) ProtoMessage() {}
 
 func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5670,7 @@ func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayVersion.ProtoReflect.Descriptor instead.
 func (*GatewayVersion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GatewayVersion) GetName() string {
@@ -5649,7 +5730,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5661,7 +5742,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5674,7 +5755,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -5832,7 +5913,7 @@ type VoterProgress struct {
 
 func (x *VoterProgress) Reset() {
 	*x = VoterProgress{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5844,7 +5925,7 @@ func (x *VoterProgress) String() string {
 func (*VoterProgress) ProtoMessage() {}
 
 func (x *VoterProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5857,7 +5938,7 @@ func (x *VoterProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
 func (*VoterProgress) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *VoterProgress) GetReplica() uint64 {
@@ -5898,7 +5979,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5910,7 +5991,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5923,7 +6004,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -5949,7 +6030,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5961,7 +6042,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5974,7 +6055,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -5994,7 +6075,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6006,7 +6087,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6019,7 +6100,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PlacementStatusRequest) GetExplainLeaders() bool {
@@ -6059,7 +6140,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6071,7 +6152,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6084,7 +6165,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -6181,7 +6262,7 @@ type MigrationStatus struct {
 
 func (x *MigrationStatus) Reset() {
 	*x = MigrationStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6193,7 +6274,7 @@ func (x *MigrationStatus) String() string {
 func (*MigrationStatus) ProtoMessage() {}
 
 func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6206,7 +6287,7 @@ func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
 func (*MigrationStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MigrationStatus) GetMigration() *Migration {
@@ -6264,7 +6345,7 @@ type OperatorStatus struct {
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6276,7 +6357,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6289,7 +6370,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -6355,7 +6436,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6367,7 +6448,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6380,7 +6461,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -6435,7 +6516,7 @@ type NodePlacement struct {
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6447,7 +6528,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6460,7 +6541,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -6536,7 +6617,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6548,7 +6629,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6561,7 +6642,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -6587,7 +6668,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6599,7 +6680,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6612,7 +6693,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -6658,7 +6739,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6670,7 +6751,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6683,7 +6764,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -6728,7 +6809,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6740,7 +6821,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6753,7 +6834,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -6800,7 +6881,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6812,7 +6893,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6825,7 +6906,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -6886,7 +6967,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6898,7 +6979,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6911,7 +6992,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *NameLoad) GetName() string {
@@ -6985,7 +7066,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6997,7 +7078,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7010,7 +7091,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -7051,7 +7132,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7063,7 +7144,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7076,7 +7157,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -7105,7 +7186,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7117,7 +7198,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7130,7 +7211,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *UpdateSettingsRequest) GetSettings() *Settings {
@@ -7176,13 +7257,15 @@ type UpdateSettingsResponse struct {
 	MapGeneration uint64 `protobuf:"varint,2,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// The credentials that lose access under the new policy, but keep it as superusers of the responding gateway.
 	RemainingSuperusers []string `protobuf:"bytes,3,rep,name=remaining_superusers,json=remainingSuperusers,proto3" json:"remaining_superusers,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// As in ChangeSettingsResponse.
+	PendingShards []uint32 `protobuf:"varint,4,rep,packed,name=pending_shards,json=pendingShards,proto3" json:"pending_shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7194,7 +7277,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7207,7 +7290,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *UpdateSettingsResponse) GetSettings() *Settings {
@@ -7231,6 +7314,13 @@ func (x *UpdateSettingsResponse) GetRemainingSuperusers() []string {
 	return nil
 }
 
+func (x *UpdateSettingsResponse) GetPendingShards() []uint32 {
+	if x != nil {
+		return x.PendingShards
+	}
+	return nil
+}
+
 type ChangeSettingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most one per key, and 252 KiB in total. Identities take their places in the order of the edits.
@@ -7247,14 +7337,17 @@ type ChangeSettingsRequest struct {
 	SettingsVersion *uint64 `protobuf:"varint,5,opt,name=settings_version,json=settingsVersion,proto3,oneof" json:"settings_version,omitempty"`
 	// Permits a new SAN or claim pattern that overlaps a pattern of another identity, although only the first of the two
 	// identities gets the clients that match both.
-	AllowOverlap  bool `protobuf:"varint,6,opt,name=allow_overlap,json=allowOverlap,proto3" json:"allow_overlap,omitempty"`
+	AllowOverlap bool `protobuf:"varint,6,opt,name=allow_overlap,json=allowOverlap,proto3" json:"allow_overlap,omitempty"`
+	// The actor does not administer the cluster, and has called SetLimit. The edits must be of limits that no team's
+	// limit covers, and count towards the actor's share of the history.
+	Forced        bool `protobuf:"varint,7,opt,name=forced,proto3" json:"forced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7266,7 +7359,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7279,7 +7372,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ChangeSettingsRequest) GetEdits() []*SettingEdit {
@@ -7324,6 +7417,13 @@ func (x *ChangeSettingsRequest) GetAllowOverlap() bool {
 	return false
 }
 
+func (x *ChangeSettingsRequest) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
+}
+
 type SettingEdit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The new state of the setting.
@@ -7339,7 +7439,7 @@ type SettingEdit struct {
 
 func (x *SettingEdit) Reset() {
 	*x = SettingEdit{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7351,7 +7451,7 @@ func (x *SettingEdit) String() string {
 func (*SettingEdit) ProtoMessage() {}
 
 func (x *SettingEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7364,7 +7464,7 @@ func (x *SettingEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingEdit.ProtoReflect.Descriptor instead.
 func (*SettingEdit) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SettingEdit) GetSetting() *Setting {
@@ -7403,14 +7503,17 @@ type ChangeSettingsResponse struct {
 	// As in UpdateSettingsResponse.
 	RemainingSuperusers []string `protobuf:"bytes,6,rep,name=remaining_superusers,json=remainingSuperusers,proto3" json:"remaining_superusers,omitempty"`
 	// After an edit of a limit: the shards that may still grant under the previous limits, ascending.
+	// The meta shard is listed if the gateway could not learn which shards exist.
 	PendingShards []uint32 `protobuf:"varint,7,rep,packed,name=pending_shards,json=pendingShards,proto3" json:"pending_shards,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Map.limits_generation in the map of map_generation.
+	LimitsGeneration uint64 `protobuf:"varint,8,opt,name=limits_generation,json=limitsGeneration,proto3" json:"limits_generation,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7422,7 +7525,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7435,7 +7538,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ChangeSettingsResponse) GetMapGeneration() uint64 {
@@ -7487,6 +7590,13 @@ func (x *ChangeSettingsResponse) GetPendingShards() []uint32 {
 	return nil
 }
 
+func (x *ChangeSettingsResponse) GetLimitsGeneration() uint64 {
+	if x != nil {
+		return x.LimitsGeneration
+	}
+	return 0
+}
+
 type MoveReplicaRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Shard    uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -7502,7 +7612,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7514,7 +7624,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7527,7 +7637,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{88}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -7575,7 +7685,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7587,7 +7697,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[89]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7600,7 +7710,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{89}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -7621,7 +7731,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7633,7 +7743,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[90]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7646,7 +7756,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{90}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -7671,7 +7781,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7683,7 +7793,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[91]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7696,7 +7806,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{91}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{92}
 }
 
 type PlanBalanceRequest struct {
@@ -7707,7 +7817,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7719,7 +7829,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[92]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7732,7 +7842,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{92}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{93}
 }
 
 type PlanBalanceResponse struct {
@@ -7751,7 +7861,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7763,7 +7873,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[93]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +7886,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{93}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -7838,7 +7948,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7850,7 +7960,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[94]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7863,7 +7973,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{94}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -7942,7 +8052,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[95]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7954,7 +8064,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[95]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7967,7 +8077,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{95}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -7996,7 +8106,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[96]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8008,7 +8118,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[96]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8021,7 +8131,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{96}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ApplyPlanResponse) GetStarted() uint32 {
@@ -8047,7 +8157,7 @@ type VerifyShardRequest struct {
 
 func (x *VerifyShardRequest) Reset() {
 	*x = VerifyShardRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[97]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8059,7 +8169,7 @@ func (x *VerifyShardRequest) String() string {
 func (*VerifyShardRequest) ProtoMessage() {}
 
 func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[97]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8072,7 +8182,7 @@ func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{97}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *VerifyShardRequest) GetShard() uint32 {
@@ -8098,7 +8208,7 @@ type VerifyShardResponse struct {
 
 func (x *VerifyShardResponse) Reset() {
 	*x = VerifyShardResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[98]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8110,7 +8220,7 @@ func (x *VerifyShardResponse) String() string {
 func (*VerifyShardResponse) ProtoMessage() {}
 
 func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[98]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8123,7 +8233,7 @@ func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{98}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *VerifyShardResponse) GetIndex() uint64 {
@@ -8251,7 +8361,12 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05Limit\x12\x18\n" +
 	"\apattern\x18\x01 \x01(\tR\apattern\x12\x18\n" +
 	"\apermits\x18\x02 \x01(\rR\apermits\x12\x16\n" +
-	"\x06forced\x18\x03 \x01(\bR\x06forced\"4\n" +
+	"\x06forced\x18\x03 \x01(\bR\x06forced\"s\n" +
+	"\vLimitStatus\x121\n" +
+	"\x05limit\x18\x01 \x01(\v2\x1b.mortise.placement.v1.LimitR\x05limit\x12\x12\n" +
+	"\x04team\x18\x02 \x01(\tR\x04team\x12\x1d\n" +
+	"\n" +
+	"covered_by\x18\x03 \x01(\tR\tcoveredBy\"4\n" +
 	"\x12AwaitLimitsRequest\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -8501,15 +8616,17 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\f_token_floorB\v\n" +
 	"\t_replicas\";\n" +
 	"\fInitResponse\x12+\n" +
-	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"'\n" +
+	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"?\n" +
 	"\rGetMapRequest\x12\x16\n" +
-	"\x06latest\x18\x01 \x01(\bR\x06latest\"\x84\x01\n" +
+	"\x06latest\x18\x01 \x01(\bR\x06latest\x12\x16\n" +
+	"\x06limits\x18\x02 \x01(\bR\x06limits\"\xbf\x01\n" +
 	"\x0eGetMapResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12%\n" +
 	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\x12\x1e\n" +
 	"\n" +
 	"restricted\x18( \x01(\bR\n" +
-	"restricted\"<\n" +
+	"restricted\x129\n" +
+	"\x06limits\x18\x04 \x03(\v2!.mortise.placement.v1.LimitStatusR\x06limits\"<\n" +
 	"\x0fWatchMapRequest\x12)\n" +
 	"\x10after_generation\x18\x01 \x01(\x04R\x0fafterGeneration\"?\n" +
 	"\x10WatchMapResponse\x12+\n" +
@@ -8746,24 +8863,26 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRunB\x13\n" +
-	"\x11_expected_version\"\xae\x01\n" +
+	"\x11_expected_version\"\xd5\x01\n" +
 	"\x16UpdateSettingsResponse\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x12%\n" +
 	"\x0emap_generation\x18\x02 \x01(\x04R\rmapGeneration\x121\n" +
-	"\x14remaining_superusers\x18\x03 \x03(\tR\x13remainingSuperusers\"\x81\x02\n" +
+	"\x14remaining_superusers\x18\x03 \x03(\tR\x13remainingSuperusers\x12%\n" +
+	"\x0epending_shards\x18\x04 \x03(\rR\rpendingShards\"\x99\x02\n" +
 	"\x15ChangeSettingsRequest\x127\n" +
 	"\x05edits\x18\x01 \x03(\v2!.mortise.placement.v1.SettingEditR\x05edits\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12.\n" +
 	"\x10settings_version\x18\x05 \x01(\x04H\x00R\x0fsettingsVersion\x88\x01\x01\x12#\n" +
-	"\rallow_overlap\x18\x06 \x01(\bR\fallowOverlapB\x13\n" +
+	"\rallow_overlap\x18\x06 \x01(\bR\fallowOverlap\x12\x16\n" +
+	"\x06forced\x18\a \x01(\bR\x06forcedB\x13\n" +
 	"\x11_settings_version\"y\n" +
 	"\vSettingEdit\x127\n" +
 	"\asetting\x18\x01 \x01(\v2\x1d.mortise.placement.v1.SettingR\asetting\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\x04R\x04seen\x12\x1d\n" +
 	"\n" +
-	"check_only\x18\x03 \x01(\bR\tcheckOnly\"\xb0\x02\n" +
+	"check_only\x18\x03 \x01(\bR\tcheckOnly\"\xdd\x02\n" +
 	"\x16ChangeSettingsResponse\x12%\n" +
 	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
@@ -8771,7 +8890,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\achanged\x18\x04 \x01(\bR\achanged\x124\n" +
 	"\x05moves\x18\x05 \x01(\v2\x1e.mortise.placement.v1.RehomingR\x05moves\x121\n" +
 	"\x14remaining_superusers\x18\x06 \x03(\tR\x13remainingSuperusers\x12%\n" +
-	"\x0epending_shards\x18\a \x03(\rR\rpendingShards\"\x8e\x01\n" +
+	"\x0epending_shards\x18\a \x03(\rR\rpendingShards\x12+\n" +
+	"\x11limits_generation\x18\b \x01(\x04R\x10limitsGeneration\"\x8e\x01\n" +
 	"\x12MoveReplicaRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
@@ -8912,7 +9032,7 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(SettingKind)(0),                // 0: mortise.placement.v1.SettingKind
 	(NodeState)(0),                  // 1: mortise.placement.v1.NodeState
@@ -8930,299 +9050,302 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*Settings)(nil),                // 13: mortise.placement.v1.Settings
 	(*Limits)(nil),                  // 14: mortise.placement.v1.Limits
 	(*Limit)(nil),                   // 15: mortise.placement.v1.Limit
-	(*AwaitLimitsRequest)(nil),      // 16: mortise.placement.v1.AwaitLimitsRequest
-	(*AwaitLimitsResponse)(nil),     // 17: mortise.placement.v1.AwaitLimitsResponse
-	(*Display)(nil),                 // 18: mortise.placement.v1.Display
-	(*StrictOnly)(nil),              // 19: mortise.placement.v1.StrictOnly
-	(*Node)(nil),                    // 20: mortise.placement.v1.Node
-	(*Operator)(nil),                // 21: mortise.placement.v1.Operator
-	(*Migration)(nil),               // 22: mortise.placement.v1.Migration
-	(*Balance)(nil),                 // 23: mortise.placement.v1.Balance
-	(*Shard)(nil),                   // 24: mortise.placement.v1.Shard
-	(*Assignment)(nil),              // 25: mortise.placement.v1.Assignment
-	(*Selector)(nil),                // 26: mortise.placement.v1.Selector
-	(*Replica)(nil),                 // 27: mortise.placement.v1.Replica
-	(*Pin)(nil),                     // 28: mortise.placement.v1.Pin
-	(*SetPinRequest)(nil),           // 29: mortise.placement.v1.SetPinRequest
-	(*Fallbacks)(nil),               // 30: mortise.placement.v1.Fallbacks
-	(*SetPinResponse)(nil),          // 31: mortise.placement.v1.SetPinResponse
-	(*RemovePinRequest)(nil),        // 32: mortise.placement.v1.RemovePinRequest
-	(*RemovePinResponse)(nil),       // 33: mortise.placement.v1.RemovePinResponse
-	(*PromotePinRequest)(nil),       // 34: mortise.placement.v1.PromotePinRequest
-	(*PromotePinResponse)(nil),      // 35: mortise.placement.v1.PromotePinResponse
-	(*RemoveRegionRequest)(nil),     // 36: mortise.placement.v1.RemoveRegionRequest
-	(*RemoveRegionResponse)(nil),    // 37: mortise.placement.v1.RemoveRegionResponse
-	(*FinalizeUpgradeRequest)(nil),  // 38: mortise.placement.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 39: mortise.placement.v1.FinalizeUpgradeResponse
-	(*ExportClusterRequest)(nil),    // 40: mortise.placement.v1.ExportClusterRequest
-	(*ExportClusterResponse)(nil),   // 41: mortise.placement.v1.ExportClusterResponse
-	(*ClusterExport)(nil),           // 42: mortise.placement.v1.ClusterExport
-	(*Rehoming)(nil),                // 43: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 44: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 45: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 46: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 47: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 48: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 49: mortise.placement.v1.PinSuggestion
-	(*RegionPairRTT)(nil),           // 50: mortise.placement.v1.RegionPairRTT
-	(*RecoverShardsRequest)(nil),    // 51: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 52: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 53: mortise.placement.v1.RecoverShardsResponse
-	(*StartMigrationRequest)(nil),   // 54: mortise.placement.v1.StartMigrationRequest
-	(*SplitShard)(nil),              // 55: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 56: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 57: mortise.placement.v1.IsolateName
-	(*StartMigrationResponse)(nil),  // 58: mortise.placement.v1.StartMigrationResponse
-	(*InitRequest)(nil),             // 59: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 60: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 61: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 62: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 63: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 64: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 65: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 66: mortise.placement.v1.ClusterStatusResponse
-	(*Health)(nil),                  // 67: mortise.placement.v1.Health
-	(*ShardHealth)(nil),             // 68: mortise.placement.v1.ShardHealth
-	(*NodeStatus)(nil),              // 69: mortise.placement.v1.NodeStatus
-	(*Quarantine)(nil),              // 70: mortise.placement.v1.Quarantine
-	(*GatewayVersion)(nil),          // 71: mortise.placement.v1.GatewayVersion
-	(*ReplicaStatus)(nil),           // 72: mortise.placement.v1.ReplicaStatus
-	(*VoterProgress)(nil),           // 73: mortise.placement.v1.VoterProgress
-	(*TransferLeaderRequest)(nil),   // 74: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 75: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 76: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 77: mortise.placement.v1.PlacementStatusResponse
-	(*MigrationStatus)(nil),         // 78: mortise.placement.v1.MigrationStatus
-	(*OperatorStatus)(nil),          // 79: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 80: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 81: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 82: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 83: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 84: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 85: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 86: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 87: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 88: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 89: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateSettingsRequest)(nil),   // 90: mortise.placement.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),  // 91: mortise.placement.v1.UpdateSettingsResponse
-	(*ChangeSettingsRequest)(nil),   // 92: mortise.placement.v1.ChangeSettingsRequest
-	(*SettingEdit)(nil),             // 93: mortise.placement.v1.SettingEdit
-	(*ChangeSettingsResponse)(nil),  // 94: mortise.placement.v1.ChangeSettingsResponse
-	(*MoveReplicaRequest)(nil),      // 95: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 96: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 97: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 98: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 99: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 100: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 101: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 102: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 103: mortise.placement.v1.ApplyPlanResponse
-	(*VerifyShardRequest)(nil),      // 104: mortise.placement.v1.VerifyShardRequest
-	(*VerifyShardResponse)(nil),     // 105: mortise.placement.v1.VerifyShardResponse
-	nil,                             // 106: mortise.placement.v1.Map.SurplusEntry
-	(*Lineage)(nil),                 // 107: mortise.placement.v1.Lineage
-	(*Issuer)(nil),                  // 108: mortise.placement.v1.Issuer
-	(*Identity)(nil),                // 109: mortise.placement.v1.Identity
-	(*Quota)(nil),                   // 110: mortise.placement.v1.Quota
-	(*ClaimMatch)(nil),              // 111: mortise.placement.v1.ClaimMatch
-	(*Policy)(nil),                  // 112: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 113: mortise.placement.v1.Quotas
-	(*GatewayStatus)(nil),           // 114: mortise.placement.v1.GatewayStatus
-	(*ProcessStatus)(nil),           // 115: mortise.placement.v1.ProcessStatus
-	(*Link)(nil),                    // 116: mortise.placement.v1.Link
-	(*Stranger)(nil),                // 117: mortise.placement.v1.Stranger
-	(*Fork)(nil),                    // 118: mortise.placement.v1.Fork
-	(*Refusal)(nil),                 // 119: mortise.placement.v1.Refusal
-	(*Slowness)(nil),                // 120: mortise.placement.v1.Slowness
-	(*Certificate)(nil),             // 121: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),            // 122: mortise.placement.v1.MemoryStatus
-	(*NodeActivity)(nil),            // 123: mortise.placement.v1.NodeActivity
-	(*FullResource)(nil),            // 124: mortise.placement.v1.FullResource
-	(*ResourceUsage)(nil),           // 125: mortise.placement.v1.ResourceUsage
-	(*ReplicaHash)(nil),             // 126: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 127: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 128: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 129: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 130: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 131: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 132: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 133: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 134: mortise.placement.v1.GetUsageResponse
+	(*LimitStatus)(nil),             // 16: mortise.placement.v1.LimitStatus
+	(*AwaitLimitsRequest)(nil),      // 17: mortise.placement.v1.AwaitLimitsRequest
+	(*AwaitLimitsResponse)(nil),     // 18: mortise.placement.v1.AwaitLimitsResponse
+	(*Display)(nil),                 // 19: mortise.placement.v1.Display
+	(*StrictOnly)(nil),              // 20: mortise.placement.v1.StrictOnly
+	(*Node)(nil),                    // 21: mortise.placement.v1.Node
+	(*Operator)(nil),                // 22: mortise.placement.v1.Operator
+	(*Migration)(nil),               // 23: mortise.placement.v1.Migration
+	(*Balance)(nil),                 // 24: mortise.placement.v1.Balance
+	(*Shard)(nil),                   // 25: mortise.placement.v1.Shard
+	(*Assignment)(nil),              // 26: mortise.placement.v1.Assignment
+	(*Selector)(nil),                // 27: mortise.placement.v1.Selector
+	(*Replica)(nil),                 // 28: mortise.placement.v1.Replica
+	(*Pin)(nil),                     // 29: mortise.placement.v1.Pin
+	(*SetPinRequest)(nil),           // 30: mortise.placement.v1.SetPinRequest
+	(*Fallbacks)(nil),               // 31: mortise.placement.v1.Fallbacks
+	(*SetPinResponse)(nil),          // 32: mortise.placement.v1.SetPinResponse
+	(*RemovePinRequest)(nil),        // 33: mortise.placement.v1.RemovePinRequest
+	(*RemovePinResponse)(nil),       // 34: mortise.placement.v1.RemovePinResponse
+	(*PromotePinRequest)(nil),       // 35: mortise.placement.v1.PromotePinRequest
+	(*PromotePinResponse)(nil),      // 36: mortise.placement.v1.PromotePinResponse
+	(*RemoveRegionRequest)(nil),     // 37: mortise.placement.v1.RemoveRegionRequest
+	(*RemoveRegionResponse)(nil),    // 38: mortise.placement.v1.RemoveRegionResponse
+	(*FinalizeUpgradeRequest)(nil),  // 39: mortise.placement.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 40: mortise.placement.v1.FinalizeUpgradeResponse
+	(*ExportClusterRequest)(nil),    // 41: mortise.placement.v1.ExportClusterRequest
+	(*ExportClusterResponse)(nil),   // 42: mortise.placement.v1.ExportClusterResponse
+	(*ClusterExport)(nil),           // 43: mortise.placement.v1.ClusterExport
+	(*Rehoming)(nil),                // 44: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 45: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 46: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 47: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 48: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 49: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 50: mortise.placement.v1.PinSuggestion
+	(*RegionPairRTT)(nil),           // 51: mortise.placement.v1.RegionPairRTT
+	(*RecoverShardsRequest)(nil),    // 52: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 53: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 54: mortise.placement.v1.RecoverShardsResponse
+	(*StartMigrationRequest)(nil),   // 55: mortise.placement.v1.StartMigrationRequest
+	(*SplitShard)(nil),              // 56: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 57: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 58: mortise.placement.v1.IsolateName
+	(*StartMigrationResponse)(nil),  // 59: mortise.placement.v1.StartMigrationResponse
+	(*InitRequest)(nil),             // 60: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 61: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 62: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 63: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 64: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 65: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 66: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 67: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 68: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 69: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 70: mortise.placement.v1.NodeStatus
+	(*Quarantine)(nil),              // 71: mortise.placement.v1.Quarantine
+	(*GatewayVersion)(nil),          // 72: mortise.placement.v1.GatewayVersion
+	(*ReplicaStatus)(nil),           // 73: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 74: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 75: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 76: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 77: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 78: mortise.placement.v1.PlacementStatusResponse
+	(*MigrationStatus)(nil),         // 79: mortise.placement.v1.MigrationStatus
+	(*OperatorStatus)(nil),          // 80: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 81: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 82: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 83: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 84: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 85: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 86: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 87: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 88: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 89: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 90: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateSettingsRequest)(nil),   // 91: mortise.placement.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),  // 92: mortise.placement.v1.UpdateSettingsResponse
+	(*ChangeSettingsRequest)(nil),   // 93: mortise.placement.v1.ChangeSettingsRequest
+	(*SettingEdit)(nil),             // 94: mortise.placement.v1.SettingEdit
+	(*ChangeSettingsResponse)(nil),  // 95: mortise.placement.v1.ChangeSettingsResponse
+	(*MoveReplicaRequest)(nil),      // 96: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 97: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 98: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 99: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 100: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 101: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 102: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 103: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 104: mortise.placement.v1.ApplyPlanResponse
+	(*VerifyShardRequest)(nil),      // 105: mortise.placement.v1.VerifyShardRequest
+	(*VerifyShardResponse)(nil),     // 106: mortise.placement.v1.VerifyShardResponse
+	nil,                             // 107: mortise.placement.v1.Map.SurplusEntry
+	(*Lineage)(nil),                 // 108: mortise.placement.v1.Lineage
+	(*Issuer)(nil),                  // 109: mortise.placement.v1.Issuer
+	(*Identity)(nil),                // 110: mortise.placement.v1.Identity
+	(*Quota)(nil),                   // 111: mortise.placement.v1.Quota
+	(*ClaimMatch)(nil),              // 112: mortise.placement.v1.ClaimMatch
+	(*Policy)(nil),                  // 113: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 114: mortise.placement.v1.Quotas
+	(*GatewayStatus)(nil),           // 115: mortise.placement.v1.GatewayStatus
+	(*ProcessStatus)(nil),           // 116: mortise.placement.v1.ProcessStatus
+	(*Link)(nil),                    // 117: mortise.placement.v1.Link
+	(*Stranger)(nil),                // 118: mortise.placement.v1.Stranger
+	(*Fork)(nil),                    // 119: mortise.placement.v1.Fork
+	(*Refusal)(nil),                 // 120: mortise.placement.v1.Refusal
+	(*Slowness)(nil),                // 121: mortise.placement.v1.Slowness
+	(*Certificate)(nil),             // 122: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 123: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 124: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 125: mortise.placement.v1.FullResource
+	(*ResourceUsage)(nil),           // 126: mortise.placement.v1.ResourceUsage
+	(*ReplicaHash)(nil),             // 127: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 128: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 129: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 130: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 131: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 132: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 133: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 134: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 135: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	107, // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
-	20,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	24,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	28,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	21,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	22,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	108, // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
+	21,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	25,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	29,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	22,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	23,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	13,  // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	12,  // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	20,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
-	106, // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
+	21,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
+	107, // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
 	8,   // 10: mortise.placement.v1.Map.teams:type_name -> mortise.placement.v1.Team
 	11,  // 11: mortise.placement.v1.Map.changes:type_name -> mortise.placement.v1.SettingsChange
 	9,   // 12: mortise.placement.v1.Team.keys:type_name -> mortise.placement.v1.SettingKey
 	0,   // 13: mortise.placement.v1.SettingKey.kind:type_name -> mortise.placement.v1.SettingKind
 	9,   // 14: mortise.placement.v1.Setting.key:type_name -> mortise.placement.v1.SettingKey
 	8,   // 15: mortise.placement.v1.Setting.team:type_name -> mortise.placement.v1.Team
-	108, // 16: mortise.placement.v1.Setting.issuer:type_name -> mortise.placement.v1.Issuer
-	109, // 17: mortise.placement.v1.Setting.identity:type_name -> mortise.placement.v1.Identity
-	110, // 18: mortise.placement.v1.Setting.quota:type_name -> mortise.placement.v1.Quota
-	28,  // 19: mortise.placement.v1.Setting.pin:type_name -> mortise.placement.v1.Pin
-	111, // 20: mortise.placement.v1.Setting.claim:type_name -> mortise.placement.v1.ClaimMatch
+	109, // 16: mortise.placement.v1.Setting.issuer:type_name -> mortise.placement.v1.Issuer
+	110, // 17: mortise.placement.v1.Setting.identity:type_name -> mortise.placement.v1.Identity
+	111, // 18: mortise.placement.v1.Setting.quota:type_name -> mortise.placement.v1.Quota
+	29,  // 19: mortise.placement.v1.Setting.pin:type_name -> mortise.placement.v1.Pin
+	112, // 20: mortise.placement.v1.Setting.claim:type_name -> mortise.placement.v1.ClaimMatch
 	15,  // 21: mortise.placement.v1.Setting.limit:type_name -> mortise.placement.v1.Limit
 	10,  // 22: mortise.placement.v1.SettingsChange.undo:type_name -> mortise.placement.v1.Setting
-	22,  // 23: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
-	19,  // 24: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	112, // 25: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	113, // 26: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	23,  // 27: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	18,  // 28: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	23,  // 23: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	20,  // 24: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	113, // 25: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	114, // 26: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	24,  // 27: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	19,  // 28: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
 	14,  // 29: mortise.placement.v1.Settings.limits:type_name -> mortise.placement.v1.Limits
 	15,  // 30: mortise.placement.v1.Limits.limits:type_name -> mortise.placement.v1.Limit
-	1,   // 31: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	2,   // 32: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	3,   // 33: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	26,  // 34: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	26,  // 35: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	27,  // 36: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	25,  // 37: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	30,  // 38: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	43,  // 39: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	43,  // 40: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	42,  // 41: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	28,  // 42: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	13,  // 43: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 44: mortise.placement.v1.ClusterExport.teams:type_name -> mortise.placement.v1.Team
-	46,  // 45: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	47,  // 46: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	49,  // 47: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	50,  // 48: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	28,  // 49: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	48,  // 50: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	52,  // 51: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	55,  // 52: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	56,  // 53: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	57,  // 54: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	22,  // 55: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	42,  // 56: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	7,   // 57: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	7,   // 58: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	7,   // 59: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	7,   // 60: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	69,  // 61: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	67,  // 62: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	67,  // 63: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	68,  // 64: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	114, // 65: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	4,   // 66: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	5,   // 67: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	71,  // 68: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	72,  // 69: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	115, // 70: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	116, // 71: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	117, // 72: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	118, // 73: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
-	119, // 74: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
-	114, // 75: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	120, // 76: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
-	121, // 77: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	122, // 78: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	123, // 79: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	124, // 80: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	125, // 81: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	70,  // 82: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	73,  // 83: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	23,  // 84: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	79,  // 85: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	101, // 86: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	80,  // 87: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	81,  // 88: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	78,  // 89: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	22,  // 90: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	21,  // 91: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	85,  // 92: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	86,  // 93: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	87,  // 94: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	87,  // 95: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	84,  // 96: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	84,  // 97: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	84,  // 98: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	84,  // 99: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	1,   // 100: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	13,  // 101: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	13,  // 102: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	93,  // 103: mortise.placement.v1.ChangeSettingsRequest.edits:type_name -> mortise.placement.v1.SettingEdit
-	10,  // 104: mortise.placement.v1.SettingEdit.setting:type_name -> mortise.placement.v1.Setting
-	43,  // 105: mortise.placement.v1.ChangeSettingsResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	101, // 106: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	6,   // 107: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	126, // 108: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	26,  // 109: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	26,  // 110: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	59,  // 111: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	61,  // 112: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	63,  // 113: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	65,  // 114: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	104, // 115: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	127, // 116: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	128, // 117: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	129, // 118: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	74,  // 119: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	76,  // 120: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	82,  // 121: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	130, // 122: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	88,  // 123: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	90,  // 124: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	92,  // 125: mortise.placement.v1.PlacementService.ChangeSettings:input_type -> mortise.placement.v1.ChangeSettingsRequest
-	95,  // 126: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	97,  // 127: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	99,  // 128: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	102, // 129: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	54,  // 130: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	29,  // 131: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	32,  // 132: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	34,  // 133: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	36,  // 134: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	38,  // 135: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	40,  // 136: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	44,  // 137: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	51,  // 138: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	60,  // 139: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	62,  // 140: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	64,  // 141: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	66,  // 142: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	105, // 143: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	131, // 144: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	132, // 145: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	133, // 146: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	75,  // 147: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	77,  // 148: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	83,  // 149: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	134, // 150: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	89,  // 151: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	91,  // 152: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	94,  // 153: mortise.placement.v1.PlacementService.ChangeSettings:output_type -> mortise.placement.v1.ChangeSettingsResponse
-	96,  // 154: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	98,  // 155: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	100, // 156: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	103, // 157: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	58,  // 158: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	31,  // 159: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	33,  // 160: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	35,  // 161: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	37,  // 162: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	39,  // 163: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	41,  // 164: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	45,  // 165: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	53,  // 166: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	139, // [139:167] is the sub-list for method output_type
-	111, // [111:139] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	15,  // 31: mortise.placement.v1.LimitStatus.limit:type_name -> mortise.placement.v1.Limit
+	1,   // 32: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	2,   // 33: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	3,   // 34: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	27,  // 35: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	27,  // 36: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	28,  // 37: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	26,  // 38: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	31,  // 39: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	44,  // 40: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	44,  // 41: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	43,  // 42: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	29,  // 43: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	13,  // 44: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 45: mortise.placement.v1.ClusterExport.teams:type_name -> mortise.placement.v1.Team
+	47,  // 46: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	48,  // 47: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	50,  // 48: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	51,  // 49: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	29,  // 50: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	49,  // 51: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	53,  // 52: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	56,  // 53: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	57,  // 54: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	58,  // 55: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	23,  // 56: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	43,  // 57: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	7,   // 58: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 59: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	16,  // 60: mortise.placement.v1.GetMapResponse.limits:type_name -> mortise.placement.v1.LimitStatus
+	7,   // 61: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	7,   // 62: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	70,  // 63: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	68,  // 64: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	68,  // 65: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	69,  // 66: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	115, // 67: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	4,   // 68: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	5,   // 69: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	72,  // 70: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	73,  // 71: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	116, // 72: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	117, // 73: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	118, // 74: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	119, // 75: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
+	120, // 76: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
+	115, // 77: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	121, // 78: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	122, // 79: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	123, // 80: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	124, // 81: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	125, // 82: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	126, // 83: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	71,  // 84: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	74,  // 85: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	24,  // 86: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	80,  // 87: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	102, // 88: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	81,  // 89: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	82,  // 90: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	79,  // 91: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	23,  // 92: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	22,  // 93: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	86,  // 94: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	87,  // 95: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	88,  // 96: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	88,  // 97: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	85,  // 98: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	85,  // 99: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	85,  // 100: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	85,  // 101: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	1,   // 102: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	13,  // 103: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	13,  // 104: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	94,  // 105: mortise.placement.v1.ChangeSettingsRequest.edits:type_name -> mortise.placement.v1.SettingEdit
+	10,  // 106: mortise.placement.v1.SettingEdit.setting:type_name -> mortise.placement.v1.Setting
+	44,  // 107: mortise.placement.v1.ChangeSettingsResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	102, // 108: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	6,   // 109: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	127, // 110: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	27,  // 111: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	27,  // 112: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	60,  // 113: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	62,  // 114: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	64,  // 115: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	66,  // 116: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	105, // 117: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	128, // 118: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	129, // 119: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	130, // 120: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	75,  // 121: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	77,  // 122: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	83,  // 123: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	131, // 124: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	89,  // 125: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	91,  // 126: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	93,  // 127: mortise.placement.v1.PlacementService.ChangeSettings:input_type -> mortise.placement.v1.ChangeSettingsRequest
+	96,  // 128: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	98,  // 129: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	100, // 130: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	103, // 131: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	55,  // 132: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	30,  // 133: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	33,  // 134: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	35,  // 135: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	37,  // 136: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	39,  // 137: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	41,  // 138: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	45,  // 139: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	52,  // 140: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	61,  // 141: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	63,  // 142: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	65,  // 143: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	67,  // 144: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	106, // 145: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	132, // 146: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	133, // 147: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	134, // 148: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	76,  // 149: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	78,  // 150: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	84,  // 151: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	135, // 152: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	90,  // 153: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	92,  // 154: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	95,  // 155: mortise.placement.v1.PlacementService.ChangeSettings:output_type -> mortise.placement.v1.ChangeSettingsResponse
+	97,  // 156: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	99,  // 157: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	101, // 158: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	104, // 159: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	59,  // 160: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	32,  // 161: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	34,  // 162: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	36,  // 163: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	38,  // 164: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	40,  // 165: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	42,  // 166: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	46,  // 167: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	54,  // 168: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	141, // [141:169] is the sub-list for method output_type
+	113, // [113:141] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -9245,25 +9368,25 @@ func file_mortise_placement_v1_placement_proto_init() {
 		(*Setting_Listed)(nil),
 		(*Setting_Limit)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[22].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[36].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[47].OneofWrappers = []any{
+	file_mortise_placement_v1_placement_proto_msgTypes[23].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[37].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[48].OneofWrappers = []any{
 		(*StartMigrationRequest_Split)(nil),
 		(*StartMigrationRequest_Merge)(nil),
 		(*StartMigrationRequest_Isolate)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[48].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[52].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[73].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[83].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[85].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[49].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[53].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[74].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[84].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[86].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   100,
+			NumMessages:   101,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
