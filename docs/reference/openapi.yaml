@@ -186,13 +186,13 @@ paths:
   /v1/LockService/SetLimit:
     post:
       operationId: SetLimit
-      summary: Change the limit of a counted lock that is in use, without ending holds; audited
+      summary: Set or remove the limit of the counted locks that match a name or a pattern; audited
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/SetLimitRequest"}}}
       responses:
         "200":
-          description: The lock's state.
+          description: No further grant uses the previous limit.
           content: {application/json: {schema: {$ref: "#/components/schemas/SetLimitResponse"}}}
         default: *error
   /v1/LockService/ListSessions:
@@ -402,7 +402,11 @@ components:
         mode: {$ref: "#/components/schemas/Mode"}
         tier: {$ref: "#/components/schemas/Tier"}
         permits: {type: integer, minimum: 1, maximum: 1048576, description: Taken from a counted lock.}
-        limit: {type: integer, minimum: 1, maximum: 1048576, description: The capacity of a counted lock.}
+        limit:
+          type: integer
+          minimum: 1
+          maximum: 1048576
+          description: The capacity of a counted lock. A setting overrides it. With neither, the error is NO_LIMIT.
         wait_ms: {type: integer, minimum: 0, maximum: 30000, description: 0 does not queue.}
         poll: {type: boolean, description: Stay queued after wait_ms. Needs seq or request_id.}
         request_id: {$ref: "#/components/schemas/RequestID"}
@@ -441,6 +445,7 @@ components:
         tag: {$ref: "#/components/schemas/Tag"}
         handle: {type: string, description: Of the reservation that this grant has made.}
         reservation: {$ref: "#/components/schemas/Reservation"}
+        paused: {type: string, description: Present if the limit is 0. It names the setting.}
         holder: {type: string, description: Empty during a lock-delay or minimum hold.}
         value: {$ref: "#/components/schemas/Value"}
     ExtendRequest:
@@ -534,6 +539,9 @@ components:
         mode: {$ref: "#/components/schemas/HeldMode"}
         holders: {type: array, items: {$ref: "#/components/schemas/Holder"}}
         limit: {type: integer, description: The capacity of a counted lock.}
+        permits_held: {type: integer, description: Present for a counted lock. May exceed a lowered limit.}
+        limit_setting: {$ref: "#/components/schemas/LimitSetting"}
+        overridden_limit: {type: integer, description: "The limit that a caller has passed, if the setting differs."}
         waiters: {type: integer}
         queue: {type: array, items: {$ref: "#/components/schemas/Waiter"}, description: The first 100 waiters.}
         delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
@@ -626,17 +634,28 @@ components:
         released: {$ref: "#/components/schemas/Holder"}
     SetLimitRequest:
       type: object
-      required: [name, limit, reason]
+      required: [name, reason]
       properties:
-        name: {$ref: "#/components/schemas/Name"}
-        limit: {type: integer, minimum: 1, maximum: 1048576}
+        name: {type: string, description: "A lock's name, or a prefix followed by *."}
+        limit: {type: integer, minimum: 0, maximum: 1048576, description: Required without remove. 0 pauses grants.}
+        remove: {type: boolean, description: Remove the setting with exactly this name or pattern.}
         reason: {$ref: "#/components/schemas/Justification"}
     SetLimitResponse:
       type: object
       required: [previous_limit, permits_held]
       properties:
-        previous_limit: {type: integer}
-        permits_held: {type: integer, description: May exceed a lowered limit.}
+        previous_limit: {type: integer, description: 0 if no setting applied.}
+        permits_held: {type: integer, description: 0 for a pattern. May exceed a lowered limit.}
+        previous: {$ref: "#/components/schemas/LimitSetting"}
+        current: {$ref: "#/components/schemas/LimitSetting"}
+    LimitSetting:
+      type: object
+      description: The setting that determines a limit. Absent if no setting matches.
+      required: [pattern, limit]
+      properties:
+        pattern: {type: string}
+        limit: {type: integer}
+        team: {type: string, description: The team whose file has the setting.}
     ListSessionsRequest:
       type: object
       properties:

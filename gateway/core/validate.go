@@ -60,6 +60,11 @@ func checkText(field, s string, maxBytes int) *lockv1.Failure {
 	return nil
 }
 
+// CheckReason returns the rejection of the reason of an audited call, or nil.
+func CheckReason(text string) *lockv1.Failure {
+	return checkText("reason", text, lockv1.MaxReasonBytes)
+}
+
 // isInvisible matches format characters (zero-width characters, direction marks, tags), line and paragraph
 // separators, and blank glyphs.
 func isInvisible(r rune) bool {

@@ -107,6 +107,7 @@ var integerBounds = map[string]bounds{
 	"mortise.lock.v1.OpenSessionRequest.ttl_ms":   millis(lockv1.MinTTL, lockv1.MaxTTL),
 	"mortise.lock.v1.DescribeRequest.wait_ms":     millis(0, lockv1.MaxDescribeWait),
 	"mortise.lock.v1.FindFreeRequest.wait_ms":     millis(0, lockv1.MaxDescribeWait),
+	"mortise.lock.v1.SetLimitRequest.limit":       {0, lockv1.MaxPermits, ""},
 	"mortise.lock.v1.TakeOverRequest.min_hold_ms": millis(time.Millisecond, lockv1.MaxMinHold),
 }
 

@@ -32,7 +32,7 @@ var allCalls = []callFields{
 		"token": "1 to 9007199254740991"}},
 	{"SetMinHold", false, []string{"name"},
 		map[string]string{"token": "1 to 9007199254740991", "min_hold_ms": "0 to 604800000", "seq": seqRange}},
-	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "1 to 1048576"}},
+	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "0 to 1048576"}},
 	{
 		"Release", false, []string{"session_id", "name", "request_id"},
 		map[string]string{"token": "1 to 9007199254740991", "seq": seqRange, "first_incomplete_seq": watermarkRange},

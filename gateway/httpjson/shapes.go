@@ -45,7 +45,10 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 	queued := member{"queued", onlyIf(q.Poll, a.Queued)}
 	tag, reservation := member{"tag", nonzero(a.Tag)}, reservationOut(a.Reservation)
 	if h := first(a.Holders); !a.Granted {
-		return object{{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag, reservation}
+		return object{
+			{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag, reservation,
+			{"paused", nonzero(a.Paused)},
+		}
 	}
 	var handle any
 	if o := q.Options; o.GetReservationKey() != 0 && o.MinHoldMs != 0 {
@@ -81,7 +84,16 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 		{"delayed_ms", a.DelayedMs}, {"queue", each(a.Queue, waiterOut)}, {"version", a.Version},
 		valueOut(h), {"min_hold_token", nonzero(a.MinHoldToken)}, reservationOut(a.Reservation),
 		{"min_hold_owner", nonzero(a.MinHoldOwner)}, {"pools", onlyIf(len(a.Pools) > 0, each(a.Pools, poolOut))},
+		{"permits_held", onlyIf(a.Mode == lockv1.Mode_MODE_COUNTED, a.PermitsHeld)},
+		limitAs("limit_setting", a.LimitSetting), {"overridden_limit", nonzero(a.OverriddenLimit)},
 	}
+}
+
+func limitAs(key string, l *lockv1.LimitSetting) member {
+	if l == nil {
+		return member{key, nil}
+	}
+	return member{key, object{{"pattern", l.Pattern}, {"limit", l.Limit}, {"team", nonzero(l.Team)}}}
 }
 
 func reservationOut(r *lockv1.Reservation) member { return reservationAs("reservation", r) }
@@ -153,7 +165,10 @@ func takeOverOut(_ *lockv1.TakeOverRequest, a *lockv1.TakeOverResponse) object {
 }
 
 func setLimitOut(_ *lockv1.SetLimitRequest, a *lockv1.SetLimitResponse) object {
-	return object{{"previous_limit", a.PreviousLimit}, {"permits_held", a.PermitsHeld}}
+	return object{
+		{"previous_limit", a.PreviousLimit}, {"permits_held", a.PermitsHeld},
+		limitAs("previous", a.Previous), limitAs("current", a.Current),
+	}
 }
 
 func listSessionsOut(_ *lockv1.ListSessionsRequest, a *lockv1.ListSessionsResponse) object {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -40,6 +41,11 @@ func shallowCopy[M proto.Message](m M) M {
 // them if the map has a policy, which this gateway has yet to enforce.
 func (c call) getMap(ctx context.Context) (proto.Message, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.GetMapResponse) *placementv1.GetMapResponse {
+		if c.req.(*placementv1.GetMapRequest).GetLimits() {
+			r.Limits = slices.DeleteFunc(placement.ListLimits(r.Map), func(s *placementv1.LimitStatus) bool {
+				return !c.identity.Allows(view, limit.Stem(s.Limit.Pattern))
+			})
+		}
 		if !c.identity.Allows(view, "") {
 			r.Map, r.Restricted = tenantMap(r.Map, c.identity), true
 		} else if !c.identity.Allows(seeSettings, "") ||

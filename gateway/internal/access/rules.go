@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -54,6 +55,7 @@ var (
 	releaseName    = rule{verb: policy.Release, scope: onName}
 	releaseOrForce = rule{verb: policy.Release | policy.Force, scope: onName}
 	forceName      = rule{verb: policy.Force, scope: onName, audited: true}
+	limitNames     = rule{verb: policy.Force | policy.Admin, scope: onName, audited: true}
 	readName       = rule{verb: policy.Read, scope: onName}
 	viewPrefixes   = rule{verb: view, scope: onSomeName}
 	readCluster    = rule{verb: view, scope: onCluster}
@@ -85,7 +87,7 @@ var methodRules = map[api.Method]rule{
 	lockv1.LockService_RevokeSession_FullMethodName:  adminCluster,
 	lockv1.LockService_ForceRelease_FullMethodName:   forceName,
 	lockv1.LockService_TakeOver_FullMethodName:       forceName,
-	lockv1.LockService_SetLimit_FullMethodName:       forceName,
+	lockv1.LockService_SetLimit_FullMethodName:       limitNames.with(call.setLimit),
 	lockv1.LockService_List_FullMethodName:           {verb: policy.Read, scope: onSomeName, handler: call.list},
 	lockv1.LockService_Release_FullMethodName:        releaseOrForce.with(call.release),
 
@@ -168,9 +170,11 @@ func denial(id *policy.Identity, verb policy.Verb, object string) *lockv1.Failur
 		fmt.Sprintf("identity %s does not have the verb %v on %s", strings.Join(id.Names(), "+"), verb, object))
 }
 
-// objectOf returns the name or prefix field of a request, or "".
+// objectOf returns the name or prefix field of a request, or "". For a limit's pattern it returns the prefix.
 func objectOf(req proto.Message) string {
 	switch req := req.(type) {
+	case *lockv1.SetLimitRequest:
+		return limit.Stem(req.GetName())
 	case interface{ GetName() string }:
 		return req.GetName()
 	case interface{ GetPrefix() string }:

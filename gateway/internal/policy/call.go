@@ -91,11 +91,14 @@ func (src *source) begin(in *api.Call, arrived time.Time, counted *core.Identity
 	return c, nil
 }
 
-// Serve runs a call that access control audits, divides or filters. Each of its parts is a stream of one call.
+// Serve runs a call that access control audits, divides or filters. Each part for LockService is a stream of one call.
 func (c *call) Serve() (proto.Message, *lockv1.Failure) {
 	src := c.source
 	resp, err := src.pass.Serve(src.ctx, c.method, c.Request,
-		func(ctx context.Context, _ api.Method, req proto.Message) (proto.Message, error) {
+		func(ctx context.Context, method api.Method, req proto.Message) (proto.Message, error) {
+			if !method.IsLockService() {
+				return src.service.admin(ctx, method, req)
+			}
 			part := &core.Call{Request: req, FailFast: c.FailFast, OverQuota: c.OverQuota, OtherOwners: c.OtherOwners}
 			src.newReader().Prepare(part)
 			r := src.service.cfg.Loop.Call(ctx, part)

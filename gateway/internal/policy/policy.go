@@ -2,7 +2,8 @@
 //
 // Every call of LockService takes one step before it reaches the core, source.begin, and one step after its final
 // reply, call.Finish. Both steps are the same for a unary request and for a call on a stream, so any further policy
-// belongs in one of these steps. The calls of PlacementService bypass the core, and need only access control.
+// belongs in one of these steps. The calls of PlacementService bypass the core, and need only access control,
+// except that a change of the limits waits for the shards.
 package policy
 
 import (
@@ -172,7 +173,7 @@ func (s *Service) adminCall(
 			if q, ok := req.(*placementv1.GetUsageRequest); ok {
 				return s.cfg.Quotas.Usage(ctx, q)
 			}
-			return s.cfg.Admin(ctx, method, req)
+			return s.admin(ctx, method, req)
 		})
 }
 
