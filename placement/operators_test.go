@@ -402,7 +402,7 @@ func TestEditKeepsEverything(t *testing.T) {
 	m.Lineage = extendLineage(nil, 1, 2)
 	m.Surplus = map[string]uint32{"eu": 1}
 	m.Teams, m.Changes = []*placementv1.Team{{Name: "a"}}, []*placementv1.SettingsChange{{Generation: 1}}
-	m.ChangesSince, m.AdminsVersion = 1, 1
+	m.ChangesSince, m.AdminsVersion, m.LimitsGeneration = 1, 1, 1
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if !m.ProtoReflect().Has(fields.Get(i)) {
