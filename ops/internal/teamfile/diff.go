@@ -97,6 +97,8 @@ func statements(s *placementv1.Setting, implied map[placement.Key]bool) (lines [
 		}
 	case *placementv1.Setting_Quota:
 		lines = []string{fmt.Sprintf("%v: %s", placement.KeyOf(s.Key), describeLimits(v.Quota))}
+	case *placementv1.Setting_Limit:
+		lines = []string{fmt.Sprintf("%v: %s", placement.KeyOf(s.Key), describePermits(v.Limit))}
 	case *placementv1.Setting_Pin:
 		lines = []string{fmt.Sprintf("%v: %s", placement.KeyOf(s.Key), describePin(v.Pin))}
 	case *placementv1.Setting_Claim:

@@ -64,9 +64,13 @@ func Export(m *placementv1.Map) (teams []*Team, left []placement.Key) {
 			admin = t
 		}
 	}
+	inactive := inactiveLimits(m)
 	for _, s := range placement.ListSettings(m) {
 		k := placement.KeyOf(s.Key)
 		if k.Kind == placement.KindTeam || k.Kind == placement.KindIdentity || owners[k] != "" {
+			continue
+		}
+		if k.Kind == placement.KindLimit && inactive[k.Name] != "" { // a file would make the limit apply
 			continue
 		}
 		switch t := cmp.Or(byName[c.governed(k)], admin); {
@@ -138,6 +142,8 @@ func (t *Team) Document() any {
 				MaxTTL: (*millis)(q.MaxTtlMs), MaxMinHold: (*millis)(q.MaxMinHoldMs), Outside: outside,
 			}
 			*d.subjects()[q.Scope], doc.Quotas = &q.Pattern, append(doc.Quotas, d)
+		case *placementv1.Setting_Limit:
+			doc.Limits = append(doc.Limits, &limitDocument{v.Limit.Pattern, new(permits(v.Limit.Permits)), outside})
 		case *placementv1.Setting_Pin:
 			p := v.Pin
 			doc.Pins = append(doc.Pins, &pinDocument{

@@ -12,8 +12,8 @@ import (
 
 // Options are the flags of a run.
 type Options struct {
-	// Prune removes the quotas, pins, patterns and issuers that their team's file no longer names. Otherwise they stay,
-	// and keep their owner.
+	// Prune removes the quotas, limits, pins, patterns and issuers that their team's file no longer names. Otherwise
+	// they stay, and keep their owner.
 	Prune bool
 	// All declares that the files describe all teams.
 	All bool

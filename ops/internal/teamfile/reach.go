@@ -20,7 +20,7 @@ import (
 // team without grants has the names of its other rules instead. A rule for any other name must be marked as outside.
 // The file of an admin of the cluster may govern all names.
 
-// A rule is the key of a quota, a pin or a strict-only pattern, or the result of grantRule.
+// A rule is the key of a quota, a limit, a pin or a strict-only pattern, or the result of grantRule.
 type rule placement.Key
 
 func grantRule(prefix string) rule { return rule{Kind: placement.KindIdentity, Name: prefix} }

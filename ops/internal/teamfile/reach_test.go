@@ -37,10 +37,14 @@ func TestReach(t *testing.T) {
 		own + "quotas: [{client: stranger, rate: 1}]":    "another identity",
 		own + "pins: [{prefix: '', region: us}]":         "is also in",
 		own + "pins: [{prefix: ledger/eu/, region: us}]": "which the team finance has",
+		own + "limits: [{name: 'ledger/*', limit: 0}]":   "which the team finance has",
+		own + "limits: [{name: '*', limit: 9}]":          "names of all teams",
+		own + "limits: [{name: 'jobs/*', limit: 9}]":     "",
 		own + "strict_only: ['led*']":                    `write {pattern: "led*", outside: true}`,
 
 		own + "strict_only: [{pattern: 'led*', outside: true}]":      "",
 		own + "quotas: [{prefix: ledger/, holds: 1, outside: true}]": "",
+		own + "limits: [{name: ledger/7, limit: 1, outside: true}]":  "",
 		own + "quotas: [{client: finance, rate: 1, outside: true}]":  "",
 
 		"grants: [{prefix: ledger/, verbs: [read]}]":    "which the team finance has",

@@ -52,6 +52,7 @@ type teamDocument struct {
 	Anonymous    bool                       `json:"anonymous,omitempty"`
 	Grants       []*grantDocument           `json:"grants,omitempty"`
 	Quotas       []*quotaDocument           `json:"quotas,omitempty"`
+	Limits       []*limitDocument           `json:"limits,omitempty"`
 	Pins         []*pinDocument             `json:"pins,omitempty"`
 	StrictOnly   []*patternDocument         `json:"strict_only,omitempty"`
 	Issuers      []*placementv1.Issuer      `json:"issuers,omitempty"`
@@ -95,6 +96,7 @@ type entry interface {
 
 func (d *patternDocument) isOutside() bool { return d.Outside }
 func (d *quotaDocument) isOutside() bool   { return d.Outside }
+func (d *limitDocument) isOutside() bool   { return d.Outside }
 func (d *pinDocument) isOutside() bool     { return d.Outside }
 
 type quotaDocument struct {
@@ -195,8 +197,8 @@ func (t *Team) addAll(doc *teamDocument) error {
 			return err
 		}
 	}
-	return cmp.Or(addList(t, "quotas", doc.Quotas, add), addList(t, "pins", doc.Pins, add),
-		addList(t, "strict_only", doc.StrictOnly, add))
+	return cmp.Or(addList(t, "quotas", doc.Quotas, add), addList(t, "limits", doc.Limits, add),
+		addList(t, "pins", doc.Pins, add), addList(t, "strict_only", doc.StrictOnly, add))
 }
 
 func addList[E entry](t *Team, key string, list []E, add func(string, *placementv1.Setting) error) error {
@@ -321,7 +323,7 @@ func (t *Team) Warnings(now time.Time) (warnings []string) {
 		switch k := placement.KeyOf(s.Key); k.Kind {
 		case placement.KindIdentity:
 			warnings = slices.Concat(warnings, identityWarnings(s.GetIdentity(), now), t.openPrefixes())
-		case placement.KindStrictOnly, placement.KindNameQuota:
+		case placement.KindStrictOnly, placement.KindNameQuota, placement.KindLimit:
 			warnings = append(warnings, PatternWarnings(k.Name)...)
 		default:
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -23,9 +24,9 @@ func newClusterExport(a app) *cobra.Command {
 		Use:   "export FILE",
 		Short: "Save the configuration for a replacement cluster",
 		Long: cli.Example("mortise cluster export cluster.json") +
-			`Writes the pins, the access policy, the quotas, the strict-only patterns, the teams, the
-balancer's limits and a bound on the fencing tokens to FILE, or with "-" to standard
-output. It omits the history of the settings.
+			`Writes the pins, the access policy, the quotas, the limits, the strict-only patterns,
+the teams, the balancer's settings and a bound on the fencing tokens to FILE, or with
+"-" to standard output. It omits the history of the settings.
 
 'mortise server init --from FILE' creates a new cluster with them. The export needs
 one reachable node and no quorum. The cluster keeps running, and the file stays
@@ -113,7 +114,7 @@ func InitialPart(e *placementv1.ClusterExport) *placementv1.ClusterExport {
 	part := proto.CloneOf(e)
 	part.Teams = nil
 	if s := part.Settings; s != nil {
-		s.Quotas = nil
+		s.Quotas, s.Limits = nil, nil
 	}
 	if doc := part.Settings.GetPolicy(); len(doc.GetIdentities()) > 0 { // a policy must not be empty
 		doc.Identities = append(doc.Identities[:1], slices.DeleteFunc(doc.Identities[1:],
@@ -150,10 +151,10 @@ func RestoreRest(ctx context.Context, shared *cli.App, e *placementv1.ClusterExp
 	if err == nil {
 		_, err = a.commit(ctx, p)
 	}
-	if err != nil {
-		a.Logf("the cluster lacks some of the export's identities, quotas and teams; rerun the command")
+	if err != nil && !errors.Is(err, errLimitsPending) {
+		a.Logf("the cluster lacks some of the export's identities, quotas, limits and teams; rerun the command")
 		return err
 	}
 	a.Logf("restored %s", cli.Plural(len(rest), "further setting"))
-	return nil
+	return err
 }

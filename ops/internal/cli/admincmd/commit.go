@@ -17,8 +17,7 @@ import (
 // maxBatchBytes leaves room in a request for the actor and the reason.
 const maxBatchBytes = placement.MaxSettingsUpdateBytes - 1<<10
 
-// A proposal is a change of the policy, quotas, pins, strict-only patterns or teams that the state machine has accepted
-// in a preview.
+// A proposal is a change of the settings that the state machine has accepted in a preview.
 type proposal struct {
 	before, after *placementv1.Map
 	differences   []placement.Difference
@@ -111,9 +110,11 @@ func isStale(err error) bool {
 	return status.Code(err) == codes.Aborted || errors.Is(err, placement.ErrStale)
 }
 
-// commit applies a proposal, and returns the revision of its last request.
+// commit applies a proposal, and returns the revision of its last request. If a shard has not confirmed a change of
+// the limits, commit applies the remaining requests, and returns an error that wraps errLimitsPending.
 func (a app) commit(ctx context.Context, p *proposal) (revision teamfile.Revision, err error) {
 	m := p.before
+	var pending []uint32
 	for i, q := range p.batches {
 		if i > 0 {
 			m, err = a.CurrentMap(ctx)
@@ -131,8 +132,9 @@ func (a app) commit(ctx context.Context, p *proposal) (revision teamfile.Revisio
 			return revision, err
 		}
 		revision = teamfile.NewRevision(m.ClusterId, r.Revision)
+		pending = append(pending, r.PendingShards...)
 	}
-	return revision, nil
+	return revision, a.checkPending(revision, pending)
 }
 
 // refresh bases the edits whose settings are still as read on the newer map m, which may be nil. The earlier requests

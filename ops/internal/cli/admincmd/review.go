@@ -114,6 +114,7 @@ func (a app) warnAbout(p *proposal, remainingSuperusers []string) {
 		!slices.ContainsFunc(p.after.Settings.GetPolicy().GetIdentities(), teamfile.Administers) {
 		a.Logf("warning: the policy will have no admin of the cluster, so only a superuser can make this change")
 	}
+	a.warn("", teamfile.LimitWarnings(p.before, p.after))
 	for _, d := range p.differences {
 		if d.Key.Kind != placement.KindPin {
 			continue

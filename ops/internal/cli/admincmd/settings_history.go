@@ -20,10 +20,10 @@ func newSettings(a app) *cobra.Command {
 		mortise settings rollback 3f9a01c2/40 --team payouts`,
 		newSettingsHistory(a), newSettingsRollback(a))
 	c.Long += `
-The cluster records each change of the policy, quotas, pins, strict-only patterns and
-teams, whichever command makes it. It keeps the last 1,000 changes, up to 1 MiB. A
-revision names the state after a change. The part before its slash is the start of the
-cluster's ID, and can be omitted.
+The cluster records each change of the policy, quotas, limits, pins, strict-only
+patterns and teams, whichever command makes it. It keeps the last 1,000 changes, up to
+1 MiB. A revision names the state after a change. The part before its slash is the
+start of the cluster's ID, and can be omitted.
 `
 	return c
 }
@@ -162,6 +162,9 @@ func (a app) rollBack(ctx context.Context, m *placementv1.Map, revision teamfile
 	rules := proposalRules{invalid: cli.Failed, help: history, staleHint: history, allowOverlap: true}
 	p, err := a.propose(m, separately(placement.Edits(differences, m.Generation)), rules)
 	if err != nil {
+		return err
+	}
+	if err := a.confirmEarlierLimits(ctx, p); err != nil {
 		return err
 	}
 	for _, k := range promoted {

@@ -22,7 +22,7 @@ func newTeam(a app) *cobra.Command {
 		mortise team apply teams/payouts.yaml --yes --reason onboarding`,
 		newTeamApply(a), newTeamCheck(a), newTeamExport(a), newTeamLs(a), newTeamRm(a), newTeamShow(a))
 	c.Long += `
-A team's file has its identity, grants, quotas, pins, strict-only patterns and
+A team's file has its identity, grants, quotas, limits, pins, strict-only patterns and
 revocations.
 
   team: payouts
@@ -32,6 +32,8 @@ revocations.
   quotas:
     - {client: payouts, rate: 5000, max_ttl: 1m}
     - {prefix: payouts/, holds: 50000}
+  limits:
+    - {name: "payouts/export/*", limit: 4}
   pins:
     - {prefix: payouts/, region: eu}
   strict_only: ["payouts/ledger/*"]
@@ -105,9 +107,9 @@ given.
 
 // teamRow is a line of team ls.
 type teamRow struct {
-	Name                     string
-	Identity                 bool
-	Quotas, Pins, StrictOnly int
+	Name                             string
+	Identity                         bool
+	Quotas, Limits, Pins, StrictOnly int
 }
 
 func newTeamLs(a app) *cobra.Command {
@@ -123,7 +125,7 @@ func newTeamLs(a app) *cobra.Command {
 			return err
 		}
 		var rows []teamRow
-		table, settings := cli.NewTable("TEAM IDENTITY QUOTAS PINS STRICT-ONLY"), placement.IndexSettings(m)
+		table, settings := cli.NewTable("TEAM IDENTITY QUOTAS PINS STRICT-ONLY LIMITS"), placement.IndexSettings(m)
 		for _, t := range m.Teams {
 			row := teamRow{Name: t.Name}
 			for _, k := range t.Keys {
@@ -132,6 +134,8 @@ func newTeamLs(a app) *cobra.Command {
 					row.Identity = true
 				case *placementv1.Setting_Quota:
 					row.Quotas++
+				case *placementv1.Setting_Limit:
+					row.Limits++
 				case *placementv1.Setting_Pin:
 					row.Pins++
 				case *placementv1.Setting_Listed:
@@ -139,7 +143,7 @@ func newTeamLs(a app) *cobra.Command {
 				}
 			}
 			rows = append(rows, row)
-			table.Add(row.Name, row.Identity, row.Quotas, row.Pins, row.StrictOnly)
+			table.Add(row.Name, row.Identity, row.Quotas, row.Pins, row.StrictOnly, row.Limits)
 		}
 		return a.Print(cli.Object{"teams": rows}, table)
 	})
@@ -155,7 +159,7 @@ apply' accepts both, and uses the revision to detect later changes. Delete the
 revision from a file that you keep.
 
 For an identity of the policy that has no team yet, prints the file that 'mortise team
-export' would write, with the quotas, pins and patterns of its names.
+export' would write, with the quotas, limits, pins and patterns of its names.
 ` + cli.ExitCodes(66, 69, 77),
 		Args: cli.ExactArgs(1, "one team"),
 	}
@@ -186,9 +190,9 @@ func newTeamRm(a app) *cobra.Command {
 		Use:   "rm NAME",
 		Short: "Remove a team with its settings",
 		Long: cli.Example("mortise team rm payouts --dry-run") +
-			`Removes the team's identity, quotas, pins, strict-only patterns and issuers, after
-showing them and the sessions that this ends. Its clients are denied, and their locks
-expire within one session TTL. Delete the team's file too, after moving its
+			`Removes the team's identity, quotas, limits, pins, strict-only patterns and issuers,
+after showing them and the sessions that this ends. Its clients are denied, and their
+locks expire within one session TTL. Delete the team's file too, after moving its
 revocations to another file. NAME can also be an identity that has no team.
 ` + cli.ExitCodes(66, 69, 77, 78),
 		Args: cli.ExactArgs(1, "one team"),

@@ -36,9 +36,9 @@ func newTeamApply(a app) *cobra.Command {
 file, "-" for standard input, or a directory, which stands for the .yaml, .yml and
 .json files in it and below it. An error in any file changes nothing.
 
-A file replaces its team's identity, sets the quotas, pins, strict-only patterns and
-issuers that it names, and adds its revocations. Those settings that it no longer
-names stay until --prune. A file with the line "removed: true" removes its team.
+A file replaces its team's identity, sets the quotas, limits, pins, strict-only
+patterns and issuers that it names, and adds its revocations. Those settings that it no
+longer names stay until --prune. A file with the line "removed: true" removes its team.
 
 A team without a file is never changed. With --all it is drift, and so is a revocation
 that no file has. If a file describes an admin of the cluster, so is an identity
@@ -50,7 +50,8 @@ team's file or in --revision.
 
 With --dry-run, exit code 3 means that the cluster differs from the files. With
 --prune, it means that the files were applied, but that a team or an identity stays
-which they only omit.
+which they only omit. If a shard does not confirm a change of the limits, the change is
+stored, and the exit code is 69.
 ` + cli.ExitCodes(69, 77, 78),
 		Args: somePaths,
 	}
@@ -119,6 +120,9 @@ func (a app) applyTeams(
 	change.Drift = len(p.differences)+len(change.Remaining) > 0
 	for _, k := range slices.Concat(plan.Unpruned, plan.Missing) {
 		change.Unpruned = append(change.Unpruned, k.String())
+	}
+	if err := a.confirmEarlierLimits(ctx, p); err != nil {
+		return err
 	}
 	change.settingsChange, err = a.review(ctx, p, "this will "+describeRun(p.differences), rules)
 	if err != nil {

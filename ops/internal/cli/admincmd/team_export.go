@@ -22,9 +22,10 @@ func newTeamExport(a app) *cobra.Command {
 			`Writes one file for each team, and for each identity of the policy that has no team, to
 a new or empty directory. The cluster is not changed.
 
-A quota, pin or pattern without an owner goes to the team whose names or clients it
-governs. The remaining settings, the issuers and the deny list go to the first admin of
-the cluster by name. Rules that reach outside a team's names are marked.
+A quota, limit, pin or pattern without an owner goes to the team whose names or clients
+it governs. The remaining settings, the issuers and the deny list go to the first admin
+of the cluster by name. Rules that reach outside a team's names are marked. An inactive
+limit is omitted.
 ` + cli.ExitCodes(69, 77),
 		Args: cli.ExactArgs(1, "one directory"),
 	}
