@@ -15,7 +15,7 @@
 //   - C3. Run returns an *Error. Its Kind is the exit code.
 //   - C4. Errors end with a suggested next step.
 //   - C5. Help begins with an example.
-//   - C6. Mutating commands prompt for confirmation unless --yes is set. The exception is lock set-limit, which ends no
-//     hold and can be undone.
+//   - C6. Mutating commands prompt for confirmation unless --yes is set. The exceptions are lock set-limit and lock
+//     unset-limit, which end no hold and can be undone.
 //   - C7. Long operations run in the cluster and outlive the command; --wait polls for their completion.
 package cli

@@ -43,7 +43,8 @@ func newLock(a app) *cobra.Command {
 		mortise lock show invoice/7
 		mortise lock ls invoice/`,
 		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockWhy(a),
-		newLockDeadlocks(a), newLockRelease(a), newLockTakeOver(a), newLockSetLimit(a),
+		newLockDeadlocks(a), newLockRelease(a), newLockTakeOver(a),
+		newLockSetLimit(a), newLockUnsetLimit(a), newLockLimits(a),
 		newLockReserve(a), newLockExtend(a), newLockUnreserve(a))
 }
 
