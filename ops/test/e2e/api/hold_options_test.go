@@ -41,13 +41,16 @@ func TestMinHoldCLI(t *testing.T) {
 
 	s := dev.Session(t, "trainer")
 	permit := e2e.Object{"session_id": s, "name": "cron/pool", "mode": "counted", "limit": 1}
-	cli("lock set-limit --reason more cron/pool 2", "", "not in use as a counted lock", 1)
 	grantHTTP(t, dev.HTTP, permit)
-	cli("lock set-limit --reason more cron/pool 2", "", "from 1 to 2; 1 permit in use", 0)
+	cli("lock set-limit --reason more cron/pool 2", "", "the limit of cron/pool is now 2; 1 permit in use", 0)
 	grantHTTP(t, dev.HTTP, permit)
 	_, o := e2e.Call(t, dev.HTTP, "SetLimit", e2e.Object{"name": "cron/pool", "limit": 1, "reason": "less"})
 	if o.Number(t, "previous_limit") != 2 || o.Number(t, "permits_held") != 2 {
 		t.Errorf("SetLimit: %v", o)
+	}
+	_, o = e2e.Call(t, dev.HTTP, "SetLimit", e2e.Object{"name": "cron/pool", "remove": true, "reason": "done"})
+	if o["previous"] == nil || o["current"] != nil {
+		t.Errorf("SetLimit with remove: %v", o)
 	}
 	e2e.Call(t, dev.HTTP, "CloseSession", e2e.Object{"session_id": s})
 }
@@ -82,7 +85,12 @@ func TestValueAndBlockingDescribeHTTP(t *testing.T) {
 		{"Describe?name=n&wait_ms=1", "version", nil},
 		{blocking + "30001", "wait_ms", nil},
 		{blocking + "1&tier=fast", "wait_ms", nil},
-		{"SetLimit", "limit", e2e.Object{"name": "n", "limit": 0, "reason": "test"}},
+		{"SetLimit", "limit", e2e.Object{"name": "n", "reason": "test"}},
+		{"SetLimit", "limit", e2e.Object{"name": "n", "limit": -1, "reason": "test"}},
+		{"SetLimit", "limit", e2e.Object{"name": "n", "limit": 1<<20 + 1, "reason": "test"}},
+		{"SetLimit", "limit", e2e.Object{"name": "n", "limit": 1, "remove": true, "reason": "test"}},
+		{"SetLimit", "name", e2e.Object{"name": "n/*/x", "limit": 1, "reason": "test"}},
+		{"SetLimit", "reason", e2e.Object{"name": "n", "limit": 1}},
 	} {
 		code, o := e2e.Call(t, dev.HTTP, tc.method, tc.body)
 		if e, _ := o["error"].(map[string]any); code != http.StatusBadRequest || e["field"] != tc.field {

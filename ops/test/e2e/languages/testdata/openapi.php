@@ -54,6 +54,7 @@ expect($token, $api->takeOver($takeOver)->getReplaced()->getToken());
 
 $lock = ['name' => 'php/counted'];
 $api->acquire(new AcquireRequest($session + $lock + ['mode' => 'counted', 'limit' => 2]));
-expect(2, $api->setLimit(new SetLimitRequest($lock + ['limit' => 3, 'reason' => 'test']))->getPreviousLimit());
+expect(3, $api->setLimit(new SetLimitRequest($lock + ['limit' => 3, 'reason' => 'test']))->getCurrent()->getLimit());
+expect(3, $api->setLimit(new SetLimitRequest($lock + ['remove' => true, 'reason' => 'test']))->getPreviousLimit());
 $id = $api->listSessions(new ListSessionsRequest(['client_prefix' => 'php']))->getSessions()[0]->getId();
 expect(1, $api->revokeSession(new RevokeSessionRequest(['id' => $id, 'reason' => 'test']))->getHoldsReleased());

@@ -54,6 +54,7 @@ expect "frozen", api.take_over(take_over).reservation.value
 
 name = "ruby/counted"
 api.acquire(AcquireRequest.new(session_id:, name:, mode: "counted", limit: 2))
-expect 2, api.set_limit(SetLimitRequest.new(name:, limit: 3, reason: "test")).previous_limit
+expect 3, api.set_limit(SetLimitRequest.new(name:, limit: 3, reason: "test")).current.limit
+expect 3, api.set_limit(SetLimitRequest.new(name:, remove: true, reason: "test")).previous_limit
 id = api.list_sessions(ListSessionsRequest.new(client_prefix: "ruby")).sessions.find { _1.client == "ruby" }.id
 expect [name], api.revoke_session(RevokeSessionRequest.new(id:, reason: "test")).released.map(&:name)
