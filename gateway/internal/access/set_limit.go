@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/mortise-lock/mortise/gateway/core"
@@ -19,12 +20,17 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// setLimitTimeout bounds a SetLimit, whose context has no deadline on a stream or over HTTP.
+const setLimitTimeout = time.Minute
+
 // setLimit changes the setting that the request names, and returns once all shards apply the change.
 func (c call) setLimit(ctx context.Context) (proto.Message, error) {
 	req := c.req.(*lockv1.SetLimitRequest)
 	if f := checkSetLimit(req); f != nil {
 		return nil, f.Err()
 	}
+	ctx, cancel := context.WithTimeout(ctx, setLimitTimeout)
+	defer cancel()
 	before, err := c.latestMap(ctx)
 	if err != nil {
 		return nil, err

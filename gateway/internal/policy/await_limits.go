@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/internal/access"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 	"google.golang.org/protobuf/proto"
@@ -24,11 +25,11 @@ func (s *Service) admin(ctx context.Context, method api.Method, req proto.Messag
 	switch r := resp.(type) {
 	case *placementv1.ChangeSettingsResponse:
 		if concernsLimits(req.(*placementv1.ChangeSettingsRequest), r) {
-			r.PendingShards = s.awaitLimits(ctx, r.MapGeneration)
+			r.PendingShards = awaitLimits(ctx, r.MapGeneration, s.checkLimits, s.cfg.Admin)
 		}
 	case *placementv1.UpdateSettingsResponse:
 		if q := req.(*placementv1.UpdateSettingsRequest); !q.DryRun && q.Settings.GetLimits() != nil {
-			r.PendingShards = s.awaitLimits(ctx, r.MapGeneration)
+			r.PendingShards = awaitLimits(ctx, r.MapGeneration, s.checkLimits, s.cfg.Admin)
 		}
 	}
 	return resp, nil
@@ -50,22 +51,23 @@ func concernsLimits(q *placementv1.ChangeSettingsRequest, r *placementv1.ChangeS
 //
 // During the first round a lock can migrate from a shard that has yet to confirm to a shard that has confirmed, or to a
 // new shard. The second round covers that lock, because the latest map has the migration.
-func (s *Service) awaitLimits(ctx context.Context, generation uint64) (pending []uint32) {
+func awaitLimits(
+	ctx context.Context, generation uint64, round func(context.Context, uint64) []uint32, admin access.Backend,
+) (pending []uint32) {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/10))
 		defer cancel()
 	}
-	if pending := s.checkLimits(ctx, generation); len(pending) > 0 {
+	if pending := round(ctx, generation); len(pending) > 0 {
 		return pending
 	}
-	resp, err := s.cfg.Admin(ctx, placementv1.PlacementService_GetMap_FullMethodName,
-		&placementv1.GetMapRequest{Latest: true})
+	resp, err := admin(ctx, placementv1.PlacementService_GetMap_FullMethodName, &placementv1.GetMapRequest{Latest: true})
 	latest, _ := resp.(*placementv1.GetMapResponse)
 	if err != nil || latest.PossiblyStale {
 		return []uint32{metaShard}
 	}
-	return s.checkLimits(ctx, max(generation, latest.Map.GetGeneration()))
+	return round(ctx, max(generation, latest.Map.GetGeneration()))
 }
 
 // checkLimits runs one round. If the core fails the call, no lock shard has confirmed.
