@@ -6,8 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
@@ -174,9 +175,23 @@ func (c testCluster) dailyBound(t *testing.T) {
 			made++
 		}
 	}
-	for ; made < 200; made++ {
-		e2e.Must(locks.SetLimit(e2e.Within(t, time.Minute),
-			&lockv1.SetLimitRequest{Name: "payouts/busy*", Limit: new(uint32(made)), Reason: "test"}))(t)
+	var wg sync.WaitGroup
+	var accepted atomic.Int32
+	for worker := range uint32(10) {
+		wg.Go(func() {
+			for i := range uint32(21) {
+				q := &lockv1.SetLimitRequest{Name: "payouts/busy*", Limit: new(100*worker + i + 2), Reason: "test"}
+				if _, err := locks.SetLimit(t.Context(), q); err == nil {
+					accepted.Add(1)
+				} else if reason.FromError(err) != reason.AccessDenied {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if total := made + int(accepted.Load()); total != 200 {
+		t.Errorf("concurrent callers have made %d changes", total)
 	}
 	c.CLIAs(t, "payouts", setLimit+"payouts/busy* 1", 77, "at most 200 changes")
 	c.run(t, setLimit+"payouts/busy* 1", 0, "")
@@ -221,7 +236,7 @@ func TestLimitWithUnreachableShard(t *testing.T) {
 			t.Fatalf("mortise %s: exit status %d, want %d and %q:\n%s%s", line, status, wantStatus, want, out, errs)
 		}
 	}
-	run("pin set far/ --region us --yes --wait", 0, "")
+	run("pin set far/ us --yes --wait", 0, "")
 	run(setLimit+"far/* 1", 0, "")
 	c.Kill(c.Servers[3])
 

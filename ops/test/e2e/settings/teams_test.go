@@ -107,7 +107,7 @@ func (c testCluster) applyAndPrune(t *testing.T) {
 	if h := c.history(t).Changes; h[0].Actor != root || h[0].Reason != "onboarding" || h[1].Revision != before {
 		t.Errorf("the history starts with %+v", h[:2])
 	}
-	e2e.RequireMatch(t, c.stdout(t, "team ls"), `(?m)^a +yes +3 +1 +2$`)
+	e2e.RequireMatch(t, c.stdout(t, "team ls"), `(?m)^a +yes +3 +1 +2 +0$`)
 	for _, format := range []string{"table", "json"} {
 		c.run(t, "team apply "+c.Write(t, "shown", c.stdout(t, "team show a -o "+format)), 0, "matches")
 	}
