@@ -23,6 +23,16 @@ func sampleBatch() Batch {
 		{Kind: KindCancel, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: rid, Name: "n"},
 		{Kind: KindRelease, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: id, Name: "n", Token: 2},
 		{Kind: KindSetLimit, Name: "n", Limit: 4},
+		{Kind: KindApplyLimit, Setting: LimitStamp{Generation: 1}},
+		{Kind: KindApplyLimit, Name: "n", Setting: LimitStamp{Generation: 2, Matches: true}},
+		{
+			Kind: KindAcquire, Registration: 1, Acquire: id, Name: "n", Mode: Counted, Permits: 2, Owner: 8,
+			Setting: LimitStamp{Generation: 1 << 40, Matches: true, Limit: 1 << 20},
+		},
+		{
+			Kind: KindAcquire, Registration: 1, Acquire: rid, Name: "n", Mode: Counted, Permits: 2, Limit: 3,
+			Setting: LimitStamp{Generation: 3},
+		},
 		{Kind: KindSetMinHold, Name: "n", Token: 9, Owner: 8, MinHoldLeft: 7, MinHoldSeq: 6},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},

@@ -32,6 +32,7 @@ import (
 //	acquire|confirm|cancel|release C NAME
 //	release|force-release|end-lock-delay NAME token=T
 //	set-limit NAME limit=N
+//	apply-limit [NAME] stamp=GENERATION[:LIMIT]
 //	set-min-hold NAME token=T min-hold=DURATION change=SEQ
 //	begin M from=S
 //	freeze M/N to=S prefix=P [lease=C:DURATION]
@@ -187,6 +188,9 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 			c.Permits = uint32(n)
 		case "limit":
 			c.Limit = uint32(n)
+		case "stamp":
+			fields, _ := fmt.Sscanf(v, "%d:%d", &c.Setting.Generation, &c.Setting.Limit)
+			c.Setting.Matches = fields == 2
 		case "epoch":
 			c.Epoch = n
 		case "term":
@@ -220,15 +224,15 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		"acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
 		"force-release": KindForceRelease, "set-limit": KindSetLimit, "confirm": KindConfirm,
-		"set-min-hold": KindSetMinHold,
+		"set-min-hold": KindSetMinHold, "apply-limit": KindApplyLimit,
 	}
 	c.Kind = kinds[f[0]]
 	if c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
 	}
-	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindSetLimit ||
+	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindSetLimit || c.Kind == KindApplyLimit ||
 		c.Kind == KindSetMinHold || c.Kind == KindRelease && len(words) == 1 {
-		c.Name = words[0]
+		c.Name = strings.Join(words, "")
 		return c
 	}
 	client := words[0]
@@ -268,8 +272,11 @@ func (s *scenario) run(out *strings.Builder, c []Command) {
 		case EventGranted:
 			fmt.Fprintf(out, "-> %s: granted %s (%s) token %d\n", client, e.Name, showID(e.Acquire), e.Token)
 		case EventWaitEnded:
-			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n",
-				client, e.Name, showID(e.Acquire), showReason(e.Reason))
+			cause := showReason(e.Reason)
+			if e.Status != StatusOK {
+				cause = showResult(Result{Status: e.Status})
+			}
+			fmt.Fprintf(out, "-> %s: wait for %s (%s) ended: %s\n", client, e.Name, showID(e.Acquire), cause)
 		case EventLost:
 			fmt.Fprintf(out, "-> %s: lost %s (%s) token %d: %s, epoch %d\n",
 				client, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
@@ -296,7 +303,7 @@ func (s *scenario) command(c Command) string {
 		KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
 		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle",
 		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release", KindSetLimit: "set-limit",
-		KindConfirm: "confirm", KindSetMinHold: "set-min-hold",
+		KindConfirm: "confirm", KindSetMinHold: "set-min-hold", KindApplyLimit: "apply-limit",
 	}[c.Kind]
 	if c.Client != "" {
 		name += " " + c.Client
@@ -316,7 +323,7 @@ func (s *scenario) command(c Command) string {
 func (s *scenario) describe(out *strings.Builder, l LockView) {
 	mode := []string{"free", "exclusive", "shared", "counted"}[l.Mode]
 	fmt.Fprintf(out, "%s: %s", l.Name, mode)
-	if l.Limit > 0 {
+	if l.Mode == Counted {
 		fmt.Fprintf(out, " limit %d", l.Limit)
 	}
 	if l.Delayed > 0 {
@@ -362,6 +369,7 @@ func showResult(r Result) string {
 		"mode conflict", "permit limit mismatch",
 		"limit", "no effect", "invalid", "session ended", "not the holder",
 		"frozen", "moved", "wrong generation", "no such migration", "overlap",
+		StatusNoLimit: "no limit", StatusOverLimit: "over the limit", StatusStaleLimits: "stale limits",
 	}[r.Status]
 	if r.Shard != 0 {
 		s += map[Status]string{StatusFrozen: ", migrating"}[r.Status] + " to " + shardName(r.Shard)

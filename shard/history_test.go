@@ -2,6 +2,7 @@ package shard
 
 import (
 	"bytes"
+	"cmp"
 	"flag"
 	"fmt"
 	"math/rand"
@@ -11,7 +12,7 @@ import (
 	"testing"
 )
 
-var seedFlag = flag.Int64("shard.seed", 0, "run TestHistories with this seed only")
+var seedFlag = flag.Int64("shard.seed", 0, "run the random histories with this seed only")
 
 func everything() []Selector { return []Selector{{HashLast: 1<<64 - 1}} }
 
@@ -35,6 +36,9 @@ type history struct {
 	log    []entry // since cfg.Index
 	// reserves is set if a third of the commands concern reservations.
 	reserves bool
+	// settings is nil in a history without limits. They change only after the index firstChange.
+	settings    testSettings
+	firstChange uint64
 }
 
 type entry struct {
@@ -189,7 +193,7 @@ func (h *history) commandOfRegistration() Command {
 					options.lockDelay += 1e9
 				case 2:
 					if o.Mode == Counted {
-						o.Permits = 1 + o.Permits%o.Limit
+						o.Permits = 1 + o.Permits%cmp.Or(o.Limit, 3)
 					}
 				}
 				o.Options = options.encode()
@@ -281,6 +285,9 @@ func (h *history) step() {
 	}
 	for range 1 + r.Intn(3) {
 		c := h.command()
+		if h.settings != nil {
+			c = h.withLimits(c, slices.ContainsFunc(h.old, func(o Command) bool { return o.Acquire == c.Acquire }))
+		}
 		b.Commands = append(b.Commands, c)
 		if r.Intn(2) == 0 {
 			h.old = append(h.old, c)
@@ -351,11 +358,7 @@ func (h *history) compareReads() {
 		want := LockView{Name: n, Holders: mo.holdersWithValues(n, 1000)}
 		if l := mo.locks[n]; l != nil {
 			want.Mode, want.Limit, want.Waiters = l.mode(), l.limit, len(l.queue)
-			for _, a := range l.holds {
-				if a.mode == Counted {
-					want.Permits += a.permits
-				}
-			}
+			want.Permits, want.OverriddenLimit = l.permits(), l.overriddenLimit()
 			want.Delayed = max(0, l.delayUntil-mo.time)
 			if r := mo.reservation(l); r != nil {
 				want.Reservation = mo.reservationView(r)
@@ -382,6 +385,7 @@ func (h *history) compareReads() {
 			t.Fatalf("describe\n got %+v\nwant %+v", got, want)
 		}
 	}
+	h.compareCounted(m)
 	var listed []string
 	for after, more := "", true; more; {
 		var page []LockView
@@ -507,6 +511,10 @@ func (h *history) maybeRestart() {
 	if m.Hash() != h.hashes[k] {
 		h.t.Fatal("hash mismatch in a restored snapshot")
 	}
+	for _, name := range h.names {
+		v := m.Describe(name)
+		h.model.cover("restore of a paused lock", v.Mode == Counted && v.Limit == 0 && len(v.Holders) == 0)
+	}
 	// Replay the log tail and replace a replica.
 	i := h.rng.Intn(len(h.rep))
 	m.gcBudget = h.rep[i].gcBudget
@@ -537,6 +545,19 @@ func show(b Batch) string {
 // TestHistories compares random histories against the model, on three replicas with different GC budgets and
 // random restarts.
 func TestHistories(t *testing.T) {
+	runHistories(t, newHistory, []string{
+		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
+		"old seq after an expiry", "release without a registration", "affected seqs", "confirmation",
+		"minimum hold of another owner", "old change of a minimum hold", "changed minimum hold of an ended hold",
+		"claim of another owner", "busy claim", "claim past waiters", "claim cancelled", "claim expired",
+		"claim forced", "ended reservation", "extension", "extension after the end",
+		"counted acquire of a reserved lock", "claim of an elapsed reservation with waiters",
+		"repeated take-over", "take-over past waiters", "take-over from a holder",
+	})
+}
+
+// runHistories runs the histories of many seeds, which together must reach the given cases.
+func runHistories(t *testing.T, newHistory func(testing.TB, int64) *history, cases []string) {
 	n, steps := 60, 400
 	if testing.Short() {
 		n = 10
@@ -556,7 +577,7 @@ func TestHistories(t *testing.T) {
 				covered[label] += n
 			}
 		}) || *seedFlag != 0 {
-			t.Logf("to reproduce: go test ./shard -run TestHistories -shard.seed=%d", seed)
+			t.Logf("to reproduce: go test ./shard -run %s -shard.seed=%d", t.Name(), seed)
 			return
 		}
 	}
@@ -564,28 +585,21 @@ func TestHistories(t *testing.T) {
 	if testing.Short() {
 		return // too few seeds for the rare cases
 	}
-	for _, label := range []string{
-		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
-		"old seq after an expiry", "release without a registration", "affected seqs", "confirmation",
-		"minimum hold of another owner", "old change of a minimum hold", "changed minimum hold of an ended hold",
-		"claim of another owner", "busy claim", "claim past waiters", "claim cancelled", "claim expired",
-		"claim forced", "ended reservation", "extension", "extension after the end",
-		"counted acquire of a reserved lock", "claim of an elapsed reservation with waiters",
-		"repeated take-over", "take-over past waiters", "take-over from a holder",
-	} {
+	for _, label := range cases {
 		if covered[label] == 0 {
 			t.Errorf("no seed covered case %q", label)
 		}
 	}
 }
 
-// FuzzHistory fuzzes the seed and length of the model test in TestHistories.
+// FuzzHistory fuzzes the seed and length of the model tests in TestHistories and TestLimitHistories.
 func FuzzHistory(f *testing.F) {
 	f.Add(int64(1), uint8(20))
 	f.Fuzz(func(t *testing.T, seed int64, steps uint8) {
-		h := newHistory(t, seed)
-		for range steps {
-			h.step()
+		for _, h := range []*history{newHistory(t, seed), newLimitHistory(t, seed)} {
+			for range steps {
+				h.step()
+			}
 		}
 	})
 }

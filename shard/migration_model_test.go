@@ -18,6 +18,8 @@ type testShard struct {
 	frozen []frozenSpan
 	regs   map[SessionID]Registration
 	closed map[SessionID]Reason // sessions closed or revoked on this shard
+	// limitsGeneration is the highest generation of a stamp. ownGeneration omits those of imports.
+	limitsGeneration, ownGeneration uint64
 }
 
 // modelTTL is the TTL of all sessions.
@@ -25,6 +27,7 @@ const modelTTL = 1e10
 
 // lockModel is the expected state of a lock on one shard.
 type lockModel struct {
+	mLimit       // meaningless while the lock is idle
 	holds, queue []acquireModel
 	delay        int64 // end of the lock-delay in leader time, or 0
 }
@@ -34,6 +37,7 @@ type acquireModel struct {
 	session    SessionID
 	seq        uint64
 	mode       Mode
+	permits    uint32 // of a counted acquire
 	delay      int64
 	minHold    int64
 	options    Options
@@ -48,14 +52,24 @@ type acquireModel struct {
 func (a *acquireModel) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
 
 func (p *lockModel) clone() *lockModel {
-	return &lockModel{slices.Clone(p.holds), slices.Clone(p.queue), p.delay}
+	return &lockModel{p.mLimit, slices.Clone(p.holds), slices.Clone(p.queue), p.delay}
+}
+
+func (p *lockModel) idle() bool { return len(p.holds)+len(p.queue) == 0 }
+
+func (p *lockModel) permits() (n uint32) {
+	for _, a := range p.holds {
+		n += a.permits
+	}
+	return n
 }
 
 // grantWaiters grants the grantable waiters. Their tokens are filled in later from the machine's events.
 func (p *lockModel) grantWaiters(now int64) {
 	for len(p.queue) > 0 && p.delay == 0 {
 		a := p.queue[0]
-		if len(p.holds) > 0 && (a.mode == Exclusive || p.holds[0].mode == Exclusive) {
+		if len(p.holds) > 0 && (a.mode == Exclusive || p.holds[0].mode == Exclusive) ||
+			p.permits()+a.permits > p.limit && a.mode == Counted {
 			return
 		}
 		p.queue = p.queue[1:]
@@ -213,6 +227,9 @@ func (s *testShard) granted(name string, id SessionID, seq uint64, token Token) 
 // compare checks a random replica against the model.
 func (s *testShard) compare() {
 	t, m := s.w.t, s.rep[s.w.rng.Intn(len(s.rep))]
+	if m.LimitsGeneration() != s.limitsGeneration {
+		t.Fatalf("shard %d: got the generation of limits %d, want %d", s.id, m.LimitsGeneration(), s.limitsGeneration)
+	}
 	for _, name := range s.w.names {
 		p := s.locks[name]
 		if m.Owns(name) != (p != nil) {
@@ -226,7 +243,8 @@ func (s *testShard) compare() {
 			continue
 		}
 		if len(v.Holders) != len(p.holds) || len(v.Queue) != len(p.queue) ||
-			v.Delayed != max(0, p.delay-int64(s.time)) {
+			v.Delayed != max(0, p.delay-int64(s.time)) ||
+			!p.idle() && (v.Limit != p.limit || v.OverriddenLimit != p.overriddenLimit()) {
 			t.Fatalf("shard %d: %s\n got %+v\nwant %+v at %d", s.id, name, v, *p, s.time)
 		}
 		for i, h := range v.Holders {

@@ -138,7 +138,7 @@ func (w *world) transfer(src, dst *testShard, f frozenSpan) SpanState {
 	defer y.Close()
 	x.fixChunkSize(1 + w.rng.Intn(500))
 	y.fixChunkSize(x.chunkSize)
-	exported := exportedModel{int64(src.rep[0].Time()), f.sel, map[string]*lockModel{}}
+	exported := exportedModel{int64(src.rep[0].Time()), f.sel, map[string]*lockModel{}, src.limitsGeneration}
 	for name, p := range src.locks {
 		if f.sel.Contains(name) {
 			exported.locks[name] = p.clone()
@@ -212,7 +212,16 @@ func (w *world) deliver(s *testShard, c Command) Result {
 			exported := w.exports[exportKey{h.ID, h.Span, h.ExportIndex}]
 			s.frozen = append(s.frozen,
 				frozenSpan{migration: h.ID, span: h.Span, peer: h.Peer, sel: exported.sel, incoming: true})
+			s.limitsGeneration = max(s.limitsGeneration, exported.limitsGeneration)
 			for name, p := range exported.locks {
+				switch {
+				case p.bySetting && p.limit == 0 && len(p.queue) > 0:
+					w.count["import of a paused queue"]++
+				case p.bySetting && p.permits() > p.limit:
+					w.count["import above the limit"]++
+				case p.limit == 0 && p.permits() > 0:
+					w.count["import after a removal"]++
+				}
 				if s.id == 1 {
 					w.count["back"]++
 				}

@@ -30,6 +30,8 @@ type world struct {
 	late        []delayedCommand
 	exports     map[exportKey]exportedModel
 	count       map[string]int
+	counted     []string // the names of counted locks
+	settings    testSettings
 }
 
 type sentAcquire struct {
@@ -53,6 +55,8 @@ type exportedModel struct {
 	at    int64 // the source's time
 	sel   Selector
 	locks map[string]*lockModel
+
+	limitsGeneration uint64
 }
 
 func newWorld(t testing.TB, seed int64) *world {
@@ -112,6 +116,7 @@ func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 	data := b.AppendTo(nil)
 	s.log = append(s.log, entry{1, data})
 	var outs [2]ApplyResult
+	nextToken := s.rep[0].NextToken()
 	s.rep[0].TrackPrefixes([]string{"", "a"}) // Check verifies the counts
 	for i, m := range s.rep {
 		if err := m.Apply(m.Applied()+1, 1, data, &outs[i]); err != nil {
@@ -137,6 +142,9 @@ func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 		case EventGranted:
 			s.granted(e.Name, e.Session, seqOf(e.Acquire), e.Token)
 		}
+	}
+	if c.Kind == KindAcquire && r.State == AcquireGranted && r.Token >= nextToken { // after the grants of its stamp
+		s.granted(c.Name, s.session(r.Registration), seqOf(c.Acquire), r.Token)
 	}
 	s.w.checkOwnership()
 	s.compare()
@@ -266,6 +274,9 @@ func (w *world) acquire() {
 	if w.rng.Intn(4) == 0 {
 		c.Mode = Shared
 	}
+	if slices.Contains(w.counted, name) {
+		w.makeCounted(&c)
+	}
 	if w.rng.Intn(4) > 0 {
 		c.Wait = int64(1+w.rng.Intn(40)) * 1e9
 	}
@@ -294,6 +305,9 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 		s = w.shards[w.rng.Intn(len(w.shards))]
 	}
 	s.setSender(&c, id)
+	if c.NeedsStamp() {
+		c.Setting = w.settings.stamp(w.rng, c.Name)
+	}
 	seq := seqOf(c.Acquire)
 	if seq == w.seq && w.rng.Intn(5) == 0 {
 		c.FirstIncompleteSeq = w.firstIncompleteSeq(id)
@@ -316,23 +330,30 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 			return
 		}
 		p.grantWaiters(now) // a lock-delay without waiters ends without a command
+		previous := p.mLimit
+		if c.Mode == Counted {
+			limit, ok := s.admitCounted(c, r)
+			if !ok {
+				return
+			}
+			previous, p.mLimit = p.mLimit, limit
+		}
 		deadline := now + c.Wait
 		if c.Poll {
 			deadline = never
 		}
 		p.queue = append(p.queue, acquireModel{
 			session: id, seq: seq, mode: c.Mode, delay: decodeOptions(c.Options).lockDelay, deadline: deadline,
-			minHold: decodeOptions(c.Options).minHold, options: c.Options,
+			minHold: decodeOptions(c.Options).minHold, options: c.Options, permits: c.Permits,
 		})
 		p.grantWaiters(now)
 		if n := len(p.holds); n > 0 && p.holds[n-1].is(id, seq) {
 			requireResult(w.t, r.State == AcquireGranted, c, r)
-			s.granted(c.Name, id, seq, r.Token)
 			return
 		}
 		if c.Wait == 0 && !c.Poll {
 			requireResult(w.t, r.State == AcquireEnded && r.Reason == ReasonBusy, c, r)
-			p.queue = p.queue[:len(p.queue)-1]
+			p.queue, p.mLimit = p.queue[:len(p.queue)-1], previous
 			w.ended[seq] = true
 			return
 		}
@@ -446,6 +467,9 @@ func (w *world) step() {
 			s.time += LeaderTime(w.rng.Int63n(1e9))
 		}
 	}
+	if w.counted != nil && w.rng.Intn(5) == 0 {
+		w.changeOrSweep()
+	}
 	switch n := w.rng.Intn(100); {
 	case n < 30:
 		w.acquire()
@@ -557,6 +581,14 @@ func TestEqualTokens(t *testing.T) {
 
 // TestRandomMigrations runs random migrations and client commands against a reference model.
 func TestRandomMigrations(t *testing.T) {
+	runMigrations(t, newWorld, []string{
+		"frozen", "imported", "purged", "unfrozen", "activated", "back", "late", "activated by a later migration",
+		"expiry refused", "spared by an expiry", "revoked at the destination", "closed at the destination",
+	})
+}
+
+// runMigrations runs the worlds of many seeds, which together must reach the given cases.
+func runMigrations(t *testing.T, newWorld func(testing.TB, int64) *world, cases []string) {
 	n := 60
 	if testing.Short() {
 		n = 20
@@ -577,15 +609,12 @@ func TestRandomMigrations(t *testing.T) {
 				total[k] += v
 			}
 		}) || *seedFlag != 0 {
-			t.Logf("to reproduce: go test ./shard -run TestRandomMigrations -shard.seed=%d", seed)
+			t.Logf("to reproduce: go test ./shard -run %s -shard.seed=%d", t.Name(), seed)
 			return
 		}
 	}
 	t.Log(total)
-	for _, label := range []string{
-		"frozen", "imported", "purged", "unfrozen", "activated", "back", "late", "activated by a later migration",
-		"expiry refused", "spared by an expiry", "revoked at the destination", "closed at the destination",
-	} {
+	for _, label := range cases {
 		if total[label] == 0 {
 			t.Errorf("no seed covered case %q", label)
 		}

@@ -21,18 +21,19 @@ type model struct {
 	lastForce  Command        // the last ForceRelease or TakeOver
 	numEnded   int            // acquires that have ended
 	covered    map[string]int // the rare cases that have occurred
+
+	limitsGeneration uint64
 }
 
 type mLock struct {
+	mLimit
 	name       string
-	limit      uint32
 	holds      []*mAcq
 	queue      []*mAcq
 	delayUntil int64
 	delayToken Token
 	// lockDelayUntil is what delayUntil would be without a minimum hold.
 	lockDelayUntil int64
-	limitSet       bool
 	delayedBy      *mAcq // the hold of delayToken
 }
 
@@ -90,6 +91,7 @@ type mAcq struct {
 	endOrder  int
 	// reservation is the one that the hold has made or claimed.
 	reservation *mReservation
+	queued      bool // at any time
 }
 
 func newModel(cfg Config) *model {
@@ -119,7 +121,7 @@ func (m *model) clean() {
 			l.delayUntil, l.delayToken = 0, 0
 		}
 		if len(l.holds)+len(l.queue) == 0 {
-			l.limit, l.limitSet = 0, false
+			l.mLimit = mLimit{}
 			if l.delayUntil == 0 {
 				delete(m.locks, n)
 			}
@@ -223,6 +225,8 @@ func (m *model) command(c Command) (res Result) {
 		return m.takeOver(c)
 	case KindSetLimit:
 		return m.setLimit(c)
+	case KindApplyLimit:
+		return m.applyLimit(c)
 	case KindSetMinHold:
 		return m.setMinHold(c)
 	case KindCheckpoint:
@@ -268,12 +272,18 @@ func (m *model) acquire(c Command, res *Result) {
 		if r.isStale(c.Acquire) && a.state != AcquireEnded {
 			m.covered["live below the watermark"]++
 		}
+		m.cover("retry with another stamp", a.mode != 0 && c.Acquire.Seq == 0 && a.request.Setting != c.Setting)
+		m.cover("retry of a rejected wait", a.queued && a.status != StatusOK)
 		m.poll(a, c)
 		m.report(a, res)
 		return
 	}
 	if r.isStale(c.Acquire) {
 		res.Status = StatusStaleSeq
+		return
+	}
+	if c.Mode == Counted && m.isStaleStamp(c) {
+		res.Status = StatusStaleLimits
 		return
 	}
 	a := &mAcq{
@@ -289,12 +299,25 @@ func (m *model) acquire(c Command, res *Result) {
 		m.report(a, res)
 	}
 	m.clean()
+	limit, agrees := limitOfIdleLock(c), true
+	if c.Mode == Counted {
+		m.stamp(c)
+		if status := limit.rejection(c.Permits); status != StatusOK {
+			m.cover("omitted limit without a setting", status == StatusNoLimit)
+			m.cover("idle lock with too low a setting", status == StatusOverLimit && m.locks[c.Name] == nil)
+			reject(status, 0)
+			return
+		}
+	}
 	l := m.locks[c.Name]
 	in := l
 	if in == nil {
 		in = &mLock{name: c.Name}
 	}
 	inUse := len(in.holds)+len(in.queue) > 0
+	if in.mode() == Counted {
+		limit, agrees = in.with(c)
+	}
 	lim := m.limits
 	valueBytes := uint32(len(decodeOptions(c.Options).value))
 	for _, r := range m.regs {
@@ -322,15 +345,15 @@ func (m *model) acquire(c Command, res *Result) {
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted), c.Mode == Counted && m.reservation(l) != nil:
 		reject(StatusModeConflict, 0)
 		return
-	case inUse && c.Mode == Counted && (!in.limitSet && in.limit != c.Limit || c.Permits > in.limit):
+	case !agrees:
 		reject(StatusPermitLimitMismatch, 0)
 		return
 	}
-	if !inUse {
-		in.limit = c.Limit
-	}
-	if len(in.queue) == 0 && in.fits(a) {
-		m.locks[c.Name] = in
+	joined := *in
+	joined.mLimit = limit
+	if len(in.queue) == 0 && joined.fits(a) {
+		m.cover("first limit after a removal", in.mode() == Counted && in.limit == 0)
+		m.locks[c.Name], in.mLimit = in, limit
 		r.acqs[a.id] = a
 		m.grant(in, a)
 		m.report(a, res)
@@ -364,7 +387,9 @@ func (m *model) acquire(c Command, res *Result) {
 			return
 		}
 	}
-	a.state, a.deadline = AcquireWaiting, m.time+c.Wait
+	m.cover("wait at a paused idle lock", l == nil)
+	m.locks[c.Name], in.mLimit = in, limit
+	a.state, a.deadline, a.queued = AcquireWaiting, m.time+c.Wait, true
 	if c.Poll && c.Acquire.Seq != 0 {
 		m.covered["numbered poll"]++
 		a.deadline = never
@@ -453,7 +478,7 @@ func (m *model) grantWaiters(l *mLock) {
 func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 	e := Event{
 		Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch,
-		Acquire: a.id, Name: a.name, Reason: reason,
+		Acquire: a.id, Name: a.name, Reason: reason, Status: a.status,
 	}
 	if k == EventLost {
 		e.LosesHolds = reason != ReasonCancelled
@@ -572,6 +597,8 @@ func (m *model) startDelay(l *mLock, a *mAcq, reason Reason) {
 func (m *model) setLimit(c Command) Result {
 	l := m.locks[c.Name]
 	switch {
+	case m.isStaleStamp(c):
+		return Result{Status: StatusStaleLimits}
 	case !m.owns.Contains(c.Name):
 		return Result{Status: StatusNotOwner}
 	case l == nil:
@@ -586,7 +613,7 @@ func (m *model) setLimit(c Command) Result {
 		}
 	}
 	if res.Status == StatusOK {
-		l.limit, l.limitSet = c.Limit, true
+		l.limit, l.overridden = c.Limit, true
 		m.grantWaiters(l)
 		for _, a := range l.holds {
 			res.Permits += a.permits
