@@ -46,6 +46,8 @@ func TestRepeatedReleaseSucceeds(t *testing.T) {
 func TestPagesExplainState(t *testing.T) {
 	minHold := &lockv1.DescribeResponse{Name: "x", DelayedMs: 86_400_000, MinHoldToken: 7, MinHoldOwner: "payouts"}
 	held := &lockv1.DescribeResponse{Name: "x", Holders: []*lockv1.Holder{{Client: "worker", Token: 9}}}
+	paused := &lockv1.DescribeResponse{Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Waiters: 3, OverriddenLimit: 4,
+		LimitSetting: &lockv1.LimitSetting{Pattern: "x*", Team: "search"}}
 	losses := &placementv1.ListLossesResponse{ExpiriesSinceUnixMs: 1, AdminSinceUnixMs: 1}
 	for kind, client := range []string{"worker", "", "web", "web"} {
 		losses.Losses = append(losses.Losses, &placementv1.Loss{
@@ -61,6 +63,10 @@ func TestPagesExplainState(t *testing.T) {
 		{"lock?name=x", responses{"Describe": minHold}, []string{"payouts", "token=7\">End minimum hold"}},
 		{"locks", responses{"List": &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{minHold}}},
 			[]string{"minimum hold of payouts"}},
+		{"lock?name=x", responses{"Describe": paused},
+			[]string{">Paused<", "limit 0, from the setting x* in the file of team search", "callers pass the limit 4"}},
+		{"locks", responses{"List": &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{paused}}},
+			[]string{"paused by the limit of x*"}},
 		{"release?name=x&token=7", responses{"Describe": minHold}, []string{"of payouts", "The work may run again"}},
 		{"lock?name=x&why=1", responses{"Describe": held, "ListLosses": losses, "List": new(lockv1.ListResponse)},
 			[]string{">running<"}},

@@ -40,6 +40,7 @@ type leader struct {
 	fetch       fastFetch
 	shares      stateShares
 	sweep       limitSweep
+	usage       limitUsage
 	stats       loadStats
 }
 
@@ -77,6 +78,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		shares: stateShares{termEnv: t, proposer: &l.proposer,
 			minHolds: share.Pool[string]{Capacity: int64(limits.MinHolds)}},
 		stats: loadStats{termEnv: t},
+		usage: limitUsage{termEnv: t},
 	}
 	r.counters.LeaderChanges++
 	if r.group.Term != r.plannedTerm {

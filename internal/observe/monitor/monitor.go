@@ -35,6 +35,7 @@ type Monitor struct {
 	all             *team // the only subject of totals
 	losses          *lossLogger
 	resources       *resourceTable
+	limits          atomic.Pointer[limitSample]
 
 	updateMu sync.Mutex // serializes the writers of teams
 	teams    atomic.Pointer[teamIndex]
@@ -53,6 +54,9 @@ func New(cfg Config) *Monitor {
 	}
 	m.all = m.totals.add(quota.Subject{Scope: quota.Client, Name: allClients})
 	cfg.Registry.MustRegister(scrape.Func(m.resources.export))
+	if cfg.HasShards {
+		m.metrics.registry.MustRegister(scrape.Func(m.exportLimits))
+	}
 	m.teams.Store(m.newIndex(nil, new(teamIndex)))
 	return m
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/observe/scrape"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
 	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -55,17 +56,21 @@ func NewMetrics(sr *Reporter) *Metrics {
 func (m *Metrics) Sample() {
 	sr := m.reporter
 	s, resources := &workerSample{pauses: sr.Proc.PauseCount()}, sr.Gateways.SampleOutboxes()
+	var limits *limit.Table
+	usage := map[string]limit.Usage{}
 	sr.Proc.Config.Monitor.CountLocks(func(teams []*nodev1.AccountReport, totals []*nodev1.AccountTotal) (_, _ uint64) {
 		for _, l := range sr.Member().Loops() {
 			l.Call(func(wk *worker.Worker) {
 				s.add(wk)
 				wk.AddCounts(teams, totals)
+				limits = wk.AddLimitUsage(usage)
 				resources = append(resources, wk.SampleResources()...)
 			})
 		}
 		return s.holds, s.waits
 	})
 	sr.Proc.Config.Monitor.Record(resources)
+	sr.Proc.Config.Monitor.RecordLimits(limits, usage)
 	m.latest.Store(s)
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -38,6 +39,8 @@ var labels = map[string]string{
 	"resource": "the [shared resources](../operate/security.md#shared-resources), such as `http_connections`",
 	"scope":    "`client` or `prefix`",
 	"subject":  "the [teams](../use/teams.md) that the policy and the quotas name, and `(other)`; or only `(all)`",
+	"pattern":  "the patterns of [limits](../use/limits.md), 8,192 at most; hidden like `subject`",
+	"team":     "the team whose file has the limit, or empty",
 	"cause":    "`quota`, `capacity`, `denied` or `invalid`",
 	"loss":     "`expired`, `forced`, `revoked` or `dropped`",
 	"method":   "the methods of the gRPC services, such as `Acquire`",
@@ -182,6 +185,7 @@ type metric struct {
 func TestMetricsDocument(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "x")
+	useLimit(t, s, cc)
 	awaitHealthMetrics(t, s)
 	all := described(t, withTeams(s))
 	families, err := withTeams(s).Gather()
@@ -353,4 +357,35 @@ func series(t *testing.T, reg *prometheus.Registry) (out []string) {
 func awaitHealthMetrics(t *testing.T, s *Server) {
 	t.Helper()
 	until(t, "health metrics", func() bool { return slices.Contains(series(t, withTeams(s)), "mortise_cluster_state") })
+}
+
+// useLimit takes two permits under a setting, and waits until the metrics show them.
+func useLimit(t *testing.T, s *Server, cc *grpc.ClientConn) {
+	t.Helper()
+	c, ctx := lockv1.NewLockServiceClient(cc), t.Context()
+	if _, err := c.SetLimit(ctx, &lockv1.SetLimitRequest{Name: "gpu/*", Limit: new(uint32(3)), Reason: "r"}); err != nil {
+		t.Fatal(err)
+	}
+	session, err := c.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "trainer", TtlMs: new(uint64(60_000))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, err := c.Acquire(ctx, &lockv1.AcquireRequest{SessionId: session.SessionId, Name: "gpu/1",
+		Mode: lockv1.Mode_MODE_COUNTED, Permits: new(uint32(2)), Limit: new(uint32(9))})
+	if err != nil || !g.Granted {
+		t.Fatalf("%v, %v", g, err)
+	}
+	want := map[string]float64{"permits": 3, "locks": 1, "permits_held": 2, "waiters": 0, "overridden_locks": 1}
+	got := map[string]float64{}
+	for deadline := time.Now().Add(30 * time.Second); !maps.Equal(got, want); time.Sleep(50 * time.Millisecond) {
+		families, err := withTeams(s).Gather()
+		if err != nil || time.Now().After(deadline) {
+			t.Fatalf("got the metrics %v and the error %v, want %v", got, err, want)
+		}
+		for _, f := range families {
+			if name, ok := strings.CutPrefix(f.GetName(), "mortise_limit_"); ok {
+				got[name] = f.Metric[0].Gauge.GetValue()
+			}
+		}
+	}
 }

@@ -43,7 +43,7 @@ func lockTable(
 		}
 		for _, h := range l.Holders {
 			token := cli.If(h.Token != 0, h.Token) // not revealed in the fast tier
-			add(l.Name, h.Mode, permits(h.Permits, l.Limit), h.Client+reserved, token, cli.Millis(h.HeldForMs),
+			add(l.Name, h.Mode, permits(h.Permits, l), h.Client+reserved, token, cli.Millis(h.HeldForMs),
 				waiters, h.Session, strconv.Quote(h.Options.GetValue()))
 		}
 		if len(l.Holders) == 0 {
@@ -56,6 +56,8 @@ func lockTable(
 			holder := cli.If(l.DelayedMs > 0, delay+cli.Millis(l.DelayedMs)+" left)")
 			if reserved != "" {
 				holder = strings.TrimSpace(reserved)
+			} else if l.Mode == lockv1.Mode_MODE_COUNTED && l.Limit == 0 {
+				holder = "(paused: limit 0)"
 			}
 			add(l.Name, l.Mode, nil, holder, nil, nil, waiters, nil)
 		}
@@ -80,7 +82,9 @@ func describeWithValue(r *lockv1.Reservation) string {
 }
 
 // permits formats the permits of a counted lock in the syntax of --permits.
-func permits(n, limit uint32) any { return cli.If(limit > 0, fmt.Sprintf("%d/%d", n, limit)) }
+func permits(n uint32, l *lockv1.DescribeResponse) any {
+	return cli.If(l.Mode == lockv1.Mode_MODE_COUNTED, fmt.Sprintf("%d/%d", n, l.Limit))
+}
 
 // checkInUse returns an error if the lock is free.
 func checkInUse(l *lockv1.DescribeResponse, tier mortise.Tier) error {
@@ -220,7 +224,8 @@ can be passed to 'mortise session revoke'. Exits with 66 if the lock is free. If
 lock should survive the loss of a region, a last line says whether it would now.
 For a reserved lock, it shows the reserving client, the time left, the handle and
 any value. WAITERS includes the callers of each pool that waits for the lock, which
-are listed in order. A pool is omitted unless you may read its first name.
+are listed in order. A pool is omitted unless you may read its first name. For a
+counted lock, it shows the limit, its origin and the permits in use.
 
 With --tier fast, shows the fast lock of that name. That read is not linearizable.
 ` + cli.ExitCodes(66, 69),
@@ -250,7 +255,7 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 			handle += "\nreservation value: " + strconv.Quote(value)
 		}
 		holders := lockTable(true, func(*lockv1.DescribeResponse) diagnosis.Demand { return demand }, l)
-		sections := slices.Concat([]any{holders}, queueSections(l, demand), []any{handle, goal})
+		sections := slices.Concat([]any{holders}, queueSections(l, demand), []any{diagnosis.DescribeLimit(l), handle, goal})
 		return cmp.Or(a.Print(details, sections...), checkInUse(l, tier.Tier))
 	})
 }
@@ -262,7 +267,7 @@ func queueSections(l *lockv1.DescribeResponse, d diagnosis.Demand) []any {
 	}
 	queue := cli.NewTable("POSITION WAITER MODE PERMITS WAITING SESSION")
 	for i, w := range l.Queue {
-		queue.Add(i, w.Client, w.Mode, permits(w.Permits, l.Limit), cli.Millis(w.WaitingMs), w.Session)
+		queue.Add(i, w.Client, w.Mode, permits(w.Permits, l), cli.Millis(w.WaitingMs), w.Session)
 	}
 	return append([]any{queue.IfAny()}, poolSections(d)...)
 }

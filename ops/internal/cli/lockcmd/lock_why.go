@@ -89,6 +89,9 @@ listed in order. Exits with 66 if the lock is free.
 		if demand.Partial {
 			text += ", besides unknown callers of a pool"
 		}
+		if limit := diagnosis.DescribeLimit(root); limit != "" {
+			text += "\n" + limit
+		}
 		for _, s := range steps {
 			indent := "\n" + strings.Repeat("  ", s.Depth)
 			text += indent + describeEdge(s.Edge)
@@ -115,6 +118,7 @@ listed in order. Exits with 66 if the lock is free.
 		}
 		return cmp.Or(a.Print(cli.Object{
 			"name": root.Name, "waiters": demand.Total, "pools": demand.Pools, "steps": steps,
+			"limit": root.Limit, "limit_setting": root.LimitSetting, "permits_held": root.PermitsHeld,
 			"incomplete": g.Incomplete || truncated || demand.Partial,
 		}, sections...), free)
 	})
