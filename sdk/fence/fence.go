@@ -216,10 +216,7 @@ func (t Table) run(ctx context.Context, db *sql.DB, g validity, grants []Grant, 
 		err = t.runInside(ctx, tx, fn)
 	}
 	stop() // interrupting the commit would leave its outcome unknown
-	if lost := g.Err(); lost != nil {
-		return errors.Join(lost, err)
-	}
-	if err != nil {
+	if err := withLoss(g, err); err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
@@ -273,7 +270,12 @@ func (t Table) lockAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) er
 	} else {
 		err = t.Check(ctx, tx, g.Name(), g.Token())
 	}
-	if lost := g.Err(); lost != nil && !errors.Is(err, ErrStale) { // the wait may have outlasted the grant
+	return withLoss(g, err) // the wait may have outlasted the grant
+}
+
+// withLoss adds the end of g, if any, to err. A stale token already implies a loss, and is returned unchanged.
+func withLoss(g validity, err error) error {
+	if lost := g.Err(); lost != nil && !errors.Is(err, ErrStale) {
 		return errors.Join(lost, err)
 	}
 	return err
