@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -53,6 +54,8 @@ type Table struct {
 	Dialect Dialect
 }
 
+var tableName = regexp.MustCompile(`^[A-Za-z_]\w*(\.[A-Za-z_]\w*)?$`)
+
 // name returns the table name after validating it, since it is interpolated into SQL.
 func (t Table) name() (string, error) {
 	if t.Dialect < Postgres || t.Dialect > MySQL {
@@ -61,18 +64,7 @@ func (t Table) name() (string, error) {
 	if t.Name == "" {
 		return DefaultName, nil
 	}
-	dots := 0
-	for i, c := range []byte(t.Name) {
-		switch {
-		case c == '_', 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z':
-		case '0' <= c && c <= '9' && i > 0 && t.Name[i-1] != '.':
-		case c == '.' && i > 0 && i < len(t.Name)-1:
-			dots++
-		default:
-			dots = 2
-		}
-	}
-	if dots > 1 || len(t.Name) > 127 {
+	if !tableName.MatchString(t.Name) || len(t.Name) > 127 {
 		return "", fmt.Errorf("fence: Table.Name must be letters, digits, underscores and one dot, at most 127 "+
 			"bytes (got %q)", t.Name)
 	}
