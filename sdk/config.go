@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -40,9 +41,10 @@ const (
 
 // Config configures a [Client]. Only Endpoints is required.
 type Config struct {
-	// Endpoints are gateways, host:port; at least one. Each client prefers them in its own random order. A late call or
-	// renewal is hedged at the next ones. Sessions stay with a gateway that responds. They also fail over between the
-	// addresses of one host name.
+	// Endpoints are the gRPC ports of gateways, as host:port or as URLs without a path; at least one. The default port
+	// of a URL is 80 or 443, and https enables TLS for all endpoints. Each client prefers them in its own random order.
+	// A late call or renewal is hedged at the next ones. Sessions stay with a gateway that responds. They also fail
+	// over between the addresses of one host name.
 	Endpoints []string
 	// ClusterID is the expected cluster: 32 lowercase hexadecimal digits, as shown by "mortise cluster
 	// status". Default: the first cluster that responds. A client never changes clusters. It skips gateways
@@ -56,8 +58,8 @@ type Config struct {
 	// TLSFiles enables TLS. The files are read again for every new connection, so certificates and CAs can be
 	// rotated without a restart. While they are invalid, their last valid version is used.
 	TLSFiles *TLSFiles
-	// TLS is an alternative to TLSFiles. If both are nil, connections are plaintext unless DialOptions set
-	// credentials.
+	// TLS is an alternative to TLSFiles. If both are nil, connections are plaintext unless an endpoint uses https
+	// or DialOptions set credentials.
 	TLS *tls.Config
 	// Credentials, if set, are attached to every RPC, and take precedence over a client certificate. See [BearerToken],
 	// [BearerTokenFile] and [BearerTokenFunc].
@@ -128,6 +130,10 @@ func (c Config) WithDefaults() Config {
 	c.DriftPPM = cmp.Or(c.DriftPPM, DefaultDriftPPM)
 	c.Retry.Base = cmp.Or(c.Retry.Base, min(25*time.Millisecond, cmp.Or(c.Retry.Max, maxRetryDelay)))
 	c.Retry.Max = cmp.Or(c.Retry.Max, max(2*time.Second, c.Retry.Base))
+	isHTTPS := func(e string) bool { return parseEndpoint(e).scheme == "https" }
+	if c.TLS == nil && c.TLSFiles == nil && slices.ContainsFunc(c.Endpoints, isHTTPS) {
+		c.TLS = new(tls.Config)
+	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -151,9 +157,14 @@ func (c Config) Validate() error {
 	if len(c.Endpoints) == 0 {
 		bad("Endpoints must name at least one gateway as host:port")
 	}
-	for i, e := range c.Endpoints {
-		if !isHostPort(e) {
-			bad("Endpoints[%d] must be host:port with a port of 1 to 65535, such as 127.0.0.1:7420 (got %q)", i, e)
+	secure := c.TLS != nil || c.TLSFiles != nil
+	for i, text := range c.Endpoints {
+		switch e := parseEndpoint(text); {
+		case !isHostPort(e.addr):
+			bad("Endpoints[%d] must be host:port with a port of 1 to 65535, such as 127.0.0.1:7420, or an http or "+
+				"https URL without a path (got %q)", i, text)
+		case e.scheme == "http" && secure:
+			bad("Endpoints[%d] must not use http beside TLS settings or an https endpoint (got %q)", i, text)
 		}
 	}
 	if err := lockv1.ValidateClusterID(c.ClusterID); err != nil && c.ClusterID != "" {
@@ -193,6 +204,22 @@ func (c Config) Validate() error {
 		return nil
 	}
 	return fmt.Errorf("%w: config: %w", ErrInvalid, errors.Join(errs...))
+}
+
+// endpoint is an element of Config.Endpoints. It is valid if addr is host:port. authority omits a URL's default port.
+type endpoint struct{ scheme, addr, authority string }
+
+func parseEndpoint(s string) endpoint {
+	scheme, addr, _ := strings.Cut(s, "://")
+	scheme, addr = strings.ToLower(scheme), strings.TrimSuffix(addr, "/")
+	defaultPort, isURL := map[string]string{"http": ":80", "https": ":443"}[scheme]
+	if !isURL {
+		return endpoint{addr: s, authority: s}
+	}
+	if !isHostPort(addr) {
+		addr += defaultPort
+	}
+	return endpoint{scheme, addr, strings.TrimSuffix(addr, defaultPort)}
 }
 
 func isHostPort(s string) bool {

@@ -237,7 +237,7 @@ func TestPlaintextTokenNeedsTheOption(t *testing.T) {
 func TestEndpointForms(t *testing.T) {
 	for endpoint, want := range map[string]error{
 		"app_mortise_1:7420": nil, "Mortise.svc.:7420": nil, "[fd00::1]:7420": nil,
-		"user@host:7420": ErrInvalid, "host/locks:7420": ErrInvalid, "http://host:7420": ErrInvalid,
+		"user@host:7420": ErrInvalid, "host/locks:7420": ErrInvalid, "grpc://host:7420": ErrInvalid,
 	} {
 		withCluster(t, []string{endpoint}, func(t *testing.T, b *testCluster) {
 			c, err := Open(t.Context(), b.config(Config{Endpoints: []string{endpoint}}))

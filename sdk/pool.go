@@ -32,7 +32,7 @@ func newPool(cfg Config) *pool {
 		p.cluster.id.Store(&cfg.ClusterID)
 	}
 	for _, endpoint := range cfg.Endpoints {
-		r := newHostResolver(endpoint, cfg.lookup)
+		r := newHostResolver(parseEndpoint(endpoint).addr, cfg.lookup)
 		p.resolvers = append(p.resolvers, r)
 		if r != nil {
 			p.lookups.Go(func() { r.run(ctx) })
@@ -81,9 +81,10 @@ func (p *pool) get(gateway int) (*conn, error) {
 }
 
 func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
-	target, opts := url.URL{Scheme: "passthrough", Path: "/" + p.cfg.Endpoints[endpoint]}, p.options()
+	e := parseEndpoint(p.cfg.Endpoints[endpoint])
+	target, opts := url.URL{Scheme: "passthrough", Path: "/" + e.addr}, p.options()
 	if r := p.resolvers[endpoint]; r != nil {
-		target.Scheme, opts = r.Scheme(), append(opts, grpc.WithResolvers(r))
+		target.Scheme, target.Path, opts = r.Scheme(), "/"+e.authority, append(opts, grpc.WithResolvers(r))
 	}
 	return grpc.NewClient(target.String(), opts...)
 }

@@ -63,7 +63,7 @@ func wrongPort(t *trial) {
 func wrongNotation(t *trial) {
 	endpoint := t.gateway()
 	if t.driver.sdk.grpc {
-		endpoint = "http://" + endpoint
+		endpoint = "http://" + endpoint + "/locks"
 	}
 	t.send(request{Op: opOpen, Endpoint: endpoint, TTL: expiringTTL}).returns(errInvalid).
 		saying(`such as (http://)?127.0.0.1:742\d`)
