@@ -158,6 +158,7 @@ func (c Config) Validate() error {
 		bad("Endpoints must name at least one gateway as host:port")
 	}
 	secure := c.TLS != nil || c.TLSFiles != nil
+	_, hasToken := c.Credentials.(BearerTokenFunc)
 	for i, text := range c.Endpoints {
 		switch e := parseEndpoint(text); {
 		case !isHostPort(e.addr):
@@ -165,6 +166,8 @@ func (c Config) Validate() error {
 				"https URL without a path (got %q)", i, text)
 		case e.scheme == "http" && secure:
 			bad("Endpoints[%d] must not use http beside TLS settings or an https endpoint (got %q)", i, text)
+		case hasToken && !secure && !c.AllowPlaintextToken && len(c.DialOptions) == 0 && !isLoopbackURL("//"+e.addr):
+			bad("Endpoints[%d]: %w: %w", i, ErrDenied, errPlaintextToken)
 		}
 	}
 	if err := lockv1.ValidateClusterID(c.ClusterID); err != nil && c.ClusterID != "" {

@@ -19,8 +19,9 @@ import (
 )
 
 // BearerToken returns a value for Config.Credentials that sends a fixed token: a static token from "mortise policy
-// token", or a JWT. Unless Config.AllowPlaintextToken is set, tokens are sent only over TLS or to a loopback endpoint,
-// and other requests fail with [ErrDenied]. White space around a token is ignored, and a token in quotes is refused.
+// token", or a JWT. Unless Config.AllowPlaintextToken is set, tokens are sent only over TLS or to a loopback endpoint.
+// [Open] refuses any other endpoint. With Config.DialOptions, which can add TLS, the calls fail with [ErrDenied]
+// instead. White space around a token is ignored, and a token in quotes is refused.
 func BearerToken(token string) credentials.PerRPCCredentials {
 	return BearerTokenFunc(func(context.Context) (string, error) { return token, nil })
 }
@@ -55,15 +56,16 @@ func BearerTokenFile(path string) credentials.PerRPCCredentials {
 // No lock is lost if the function starts to return a new token a few seconds before the old token expires.
 type BearerTokenFunc func(context.Context) (token string, err error)
 
+var errPlaintextToken = errors.New("a bearer token requires TLS, unless the endpoint is on loopback; if a service " +
+	"mesh encrypts the connection, set AllowPlaintextToken (--allow-plaintext-token, MORTISE_ALLOW_PLAINTEXT_TOKEN)")
+
 // GetRequestMetadata implements [credentials.PerRPCCredentials].
 func (f BearerTokenFunc) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
 	info, _ := credentials.RequestInfoFromContext(ctx)
 	_, secure := info.AuthInfo.(credentials.TLSInfo)
 	allowed, _ := ctx.Value(allowPlaintextKey{}).(bool)
 	if !secure && !allowed && (len(uri) == 0 || !isLoopbackURL(uri[0])) {
-		return nil, errors.New("a bearer token requires TLS, unless the endpoint is on loopback; if a service " +
-			"mesh encrypts the connection, set AllowPlaintextToken (--allow-plaintext-token, " +
-			"MORTISE_ALLOW_PLAINTEXT_TOKEN)")
+		return nil, errPlaintextToken
 	}
 	token, err := f(ctx)
 	if err != nil {

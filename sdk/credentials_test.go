@@ -1,6 +1,9 @@
 package mortise
 
 import (
+	"context"
+	"crypto/tls"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -19,6 +22,44 @@ func TestBearerTokenRequiresTLSBeyondLoopback(t *testing.T) {
 			t.Errorf("plaintext to %q: %v, %v", authority, md, err)
 		}
 	}
+}
+
+func TestOpenRefusesTokenOverPlaintext(t *testing.T) {
+	remote := []string{"127.0.0.1:1", "g1:1"}
+	for name, tc := range map[string]struct {
+		cfg     Config
+		refused bool
+	}{
+		"plaintext": {Config{Endpoints: remote}, true},
+		"http":      {Config{Endpoints: []string{"http://g1"}}, true},
+		"https":     {Config{Endpoints: []string{"https://g1"}}, false},
+		"loopback":  {Config{Endpoints: []string{"LOCALHOST:1", "[::1]:1"}}, false},
+		"allowed":   {Config{Endpoints: remote, AllowPlaintextToken: true}, false},
+		"TLS":       {Config{Endpoints: remote, TLS: new(tls.Config)}, false},
+		"TLS files": {Config{Endpoints: remote, TLSFiles: new(TLSFiles)}, false},
+	} {
+		tc.cfg.Credentials = BearerToken("t")
+		tc.cfg.lookup = func(context.Context, string) ([]string, error) { return nil, nil }
+		c, err := Open(t.Context(), tc.cfg)
+		if err == nil {
+			c.Close(t.Context())
+		}
+		refused := errors.Is(err, ErrInvalid) && errors.Is(err, ErrDenied) &&
+			strings.Contains(err.Error(), "AllowPlaintextToken")
+		if refused != tc.refused || !refused && err != nil {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+// DialOptions can add TLS, which only the connection shows.
+func TestFirstCallRefusesTokenOverPlaintextWithDialOptions(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		c := b.open(Config{Endpoints: oneGateway, Credentials: BearerToken("t")})
+		if _, err := c.TryLock(t.Context(), "x"); !errors.Is(err, ErrDenied) {
+			t.Errorf("got %v, want ErrDenied", err)
+		}
+	})
 }
 
 func TestBearerTokenFile(t *testing.T) {

@@ -225,12 +225,7 @@ func plaintextToken(t *trial) {
 	host, ip := t.publishHost("mesh.example.com")
 	f := t.startFront(ip+fixedPort, nil)
 	settings := request{Op: opOpen, Endpoint: t.endpoint(host + fixedPort), TTL: expiringTTL, Token: bearerToken}
-	refusal := t.send(settings).returns(errInvalid, succeeded)
-	if refusal.result.Outcome == succeeded { // an SDK may learn only from the connection that it has no TLS
-		defer refusal.do(opClose)
-		refusal = refusal.do(opLock).returns(errDenied).atOnce()
-	}
-	refusal.saying("(?i)allow_?plaintext_?token")
+	t.send(settings).returns(errInvalid).saying("(?i)allow_?plaintext_?token")
 	t.require(f.latest.Load() == nil, "the refused client sent a request")
 
 	settings.AllowPlaintextToken = true
