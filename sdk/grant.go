@@ -112,6 +112,17 @@ func (g *Grant) end(cause error) {
 	e.cancel(cause)
 }
 
+// endForClose ends a grant under which work may be running. The core keeps the hold until the grant is released.
+func (g *Grant) endForClose() {
+	g.end(&LostError{Name: g.name, Token: g.token, Reason: LostClosed, Cause: errSessionClosed, At: time.Now()})
+}
+
+// overdue reports whether the time of the hold has run out. Unlike Err, it also tells that after endForClose.
+func (g *Grant) overdue() bool {
+	now := g.s.clock()
+	return now >= g.validUntil(now)
+}
+
 // cause returns the recorded reason why the grant ended, or nil. It does not read the clock.
 func (g *Grant) cause() error {
 	if e := g.lazyEnd.Load(); e != nil {
@@ -386,7 +397,7 @@ func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, lease tim
 // acknowledgement until ctx or the lease ends, but allows at least two seconds, so it works
 // with a cancelled context.
 //
-// It returns [ErrNotHeld] at once if the grant was no longer valid. That ends a suspension, and does not shorten a
+// It returns [ErrNotHeld] if the grant was no longer valid. That ends a suspension, and does not shorten a
 // lock-delay. It returns [ErrUnknown] if the wait timed out; the release is then retried in the background until the
 // session ends. The release of a [Fast] lock is tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
@@ -414,28 +425,23 @@ func (g *Grant) release(ctx context.Context) error {
 func (g *Grant) startRelease() {
 	e := g.endState()
 	e.releaseDone = make(chan struct{})
-	if g.Err() != nil {
-		g.markLost(core.LostDeadline) // in case it is suspended
+	if g.Err() != nil && g.overdue() {
+		g.markLost(core.LostDeadline) // in case it is suspended, or a close has ended it
 	}
 	g.end(ErrReleased)
-	cause := g.cause()
-	if cause != ErrReleased {
-		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
-		close(e.releaseDone)
-		return
-	}
+	var held bool
 	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		g.releasing = true
-		if g.settled {
-			g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
-		}
-		if g.fast != nil {
+		g.releasing, held = true, !g.settled
+		switch {
+		case !held:
+			g.finishRelease(nil) // the hold was lost, so no ack will arrive
+		case g.fast != nil:
 			c.ReleaseFast(now, g.fast.lock, out)
-		} else {
+		default:
 			c.Release(now, g.acquire, out)
 		}
 	})
-	if g.claim {
+	if g.claim && held {
 		g.warnIfOutlasted()
 	}
 }
@@ -462,7 +468,9 @@ func (g *Grant) finishRelease(f *lockv1.Failure) {
 	}
 	g.releasing = false
 	e := g.endState()
-	if f != nil && g.fast != nil {
+	if cause := g.cause(); cause != ErrReleased {
+		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
+	} else if f != nil && g.fast != nil {
 		e.releaseErr = g.fastReleaseError(f)
 	} else if f != nil {
 		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, failureError(f))

@@ -132,7 +132,11 @@ func newGrants(names []string) *Grants {
 func (gs *Grants) register() *Grants {
 	for _, g := range gs.grants {
 		g.s.groups.Store(g, gs)
-		context.AfterFunc(g.endState().ctx.inner, func() { g.s.groups.Delete(g) })
+		context.AfterFunc(g.endState().ctx.inner, func() {
+			if !errors.Is(g.cause(), errSessionClosed) { // a close has yet to free the lock
+				g.s.groups.Delete(g)
+			}
+		})
 	}
 	return gs
 }
@@ -289,6 +293,10 @@ func (gs *Grants) interruption() (_ core.LostReason, ok bool) {
 				return core.LostMaxHold, true
 			case LostDeadline, LostSuspended, LostUnconfirmed, LostDenied:
 				return core.LostDeadline, true
+			case LostClosed:
+				if g.overdue() {
+					return core.LostDeadline, true
+				}
 			}
 		}
 	}
