@@ -20,7 +20,7 @@
 //   - Mutex: [Client.Lock], [Client.TryLock] or [Client.Do].
 //   - Read-write lock: [Client.RLock] or [Client.TryRLock] for readers, and Lock for writers.
 //   - Semaphore: [Client.Acquire] or [Client.TryAcquire].
-//   - Several mutexes at once: [Client.LockAll].
+//   - Several mutexes at once: [Client.LockAll] or [Client.TryLockAll].
 //   - Leader election: [Client.Campaign] for candidates, and [Client.Observe] to find the leader.
 //   - A periodic job on one of many hosts: TryLock with [WithMinHold].
 //   - Work that another process finishes: [Client.Reserve], then [Client.Claim].

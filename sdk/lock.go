@@ -177,8 +177,7 @@ func (g *Grant) run(ctx context.Context, fn func(context.Context) error) (err er
 	return fn(context.WithValue(inner, scopeKey{}, running))
 }
 
-// TryLimit is the timeout of TryLock, TryRLock and TryAcquire, including retries. An earlier context deadline
-// takes precedence.
+// TryLimit is the timeout of the Try methods, including retries. An earlier context deadline takes precedence.
 const TryLimit = 10 * time.Second
 
 var errTryLimit = fmt.Errorf("mortise: timed out after %v", TryLimit)

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"time"
 )
 
 // Limits of the number of distinct names in one call.
@@ -22,6 +22,10 @@ const (
 
 // maxTries is the largest number of names that LockAll tries at once.
 const maxTries = 4096
+
+// singleTries is the number of names that TryLockAll tries one at a time. Simultaneous calls could otherwise each get a
+// part of the names, and all fail.
+const singleTries = 32
 
 // shortWait can pass before simultaneous calls of LockAll have freed the names that they have taken from each other.
 const shortWait = time.Second
@@ -35,12 +39,19 @@ const shortWait = time.Second
 // it does not wait for those releases. The released locks leave no minimum hold and no lock-delay. A full
 // quota of holds fails a call with several names, whereas Lock waits for room.
 func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
-	return lockAll(ctx, c, c.ns, names, opts)
+	return lockAll(ctx, c, c.ns, names, true, opts)
+}
+
+// TryLockAll is like [Client.LockAll], but does not queue. Errors are as for [Client.TryLock].
+func (c *Client) TryLockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
+	defer cancel()
+	return lockAll(ctx, c, c.ns, names, false, opts)
 }
 
 // LockAll is like [Client.LockAll], but the grants belong to s.
 func (s *Session) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
-	return lockAll(ctx, s, s.ns, names, opts)
+	return lockAll(ctx, s, s.ns, names, true, opts)
 }
 
 // Grants is the result of [Client.LockAll] and [Client.LockSome]. Its methods are safe for concurrent use.
@@ -74,7 +85,9 @@ func nameSet(ns string, names []string, limit int) ([]string, error) {
 	return names, nil
 }
 
-func lockAll(ctx context.Context, l locker, ns string, names []string, opts []AcquireOption) (*Grants, error) {
+func lockAll(
+	ctx context.Context, l locker, ns string, names []string, queues bool, opts []AcquireOption,
+) (*Grants, error) {
 	names, err := nameSet(ns, names, MaxLockAllNames)
 	if err != nil {
 		return nil, err
@@ -90,13 +103,16 @@ func lockAll(ctx context.Context, l locker, ns string, names []string, opts []Ac
 	defer context.AfterFunc(gs.ctx.inner, stopWaiting)()
 	opts = withLaterUse(opts)
 	deadline, limited := ctx.Deadline()
-	firstAlone := len(names) == 1 || limited && time.Until(deadline) <= shortWait
+	firstAlone := queues && (len(names) == 1 || limited && time.Until(deadline) <= shortWait)
 	for batch := maxTries; len(gs.grants) < len(names); {
 		if rest := names[len(gs.grants):]; !firstAlone || len(gs.grants) > 0 {
 			tried := rest[:min(batch, len(rest))]
+			if !queues && len(gs.grants) < singleTries {
+				tried = rest[:1]
+			}
 			kept, err := tryPrefix(wait, l, tried, opts)
 			gs.add(kept...)
-			if err != nil && (wait.Err() != nil || exceedsHolds(err)) {
+			if err != nil && (!queues || wait.Err() != nil || exceedsHolds(err)) {
 				return nil, cmp.Or(gs.Err(), explainTimeout(err))
 			}
 			// Under contention, the wasted tries stay proportional to the progress.

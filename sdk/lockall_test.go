@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -101,5 +102,45 @@ func TestLockAllReportsLoss(t *testing.T) {
 	}
 	if err := gs.Release(t.Context()); !errors.Is(err, mortise.ErrNotHeld) {
 		t.Errorf("release: %v", err)
+	}
+}
+
+func TestTryLockAll(t *testing.T) {
+	var names []string
+	for i := range 50 {
+		names = append(names, fmt.Sprintf("%02d", i))
+	}
+	// Only the first 32 names are tried one at a time.
+	for busy, wantTries := range map[string]int64{"00": 1, "31": 32, "32": 48, "49": 50} {
+		synctest.Test(t, func(t *testing.T) {
+			server := mortisetest.NewServer(t)
+			var tries atomic.Int64
+			cfg := server.Config("c")
+			cfg.Hook = func(context.Context, mortise.AcquireInfo) mortise.Trace {
+				tries.Add(1)
+				return mortise.Trace{}
+			}
+			c, err := mortise.Open(t.Context(), cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer c.Close(t.Context())
+			other := server.Client("other")
+			g, err := other.Lock(t.Context(), busy)
+			if err != nil {
+				t.Fatal(err)
+			}
+			start := time.Now()
+			_, err = c.TryLockAll(t.Context(), names, mortise.WithMinHold(time.Hour))
+			held, ok := errors.AsType[*mortise.HeldError](err)
+			if !ok || held.Name != busy || tries.Load() != wantTries || time.Since(start) > 0 {
+				t.Errorf("%s is busy: got %v after %d tries and %v", busy, err, tries.Load(), time.Since(start))
+			}
+			g.Release(t.Context())
+			synctest.Wait()
+			if gs, err := other.TryLockAll(t.Context(), names); err != nil || len(gs.All()) != len(names) {
+				t.Errorf("%s was busy: the next try returned %v", busy, err)
+			}
+		})
 	}
 }

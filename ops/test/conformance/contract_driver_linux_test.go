@@ -309,7 +309,11 @@ func (c *goCall) lock(ctx context.Context) error {
 }
 
 func (c *goCall) lockAll(ctx context.Context) error {
-	grants, err := c.on.client.LockAll(ctx, c.Names, c.options()...)
+	lock := c.on.client.LockAll
+	if c.Try {
+		lock = c.on.client.TryLockAll
+	}
+	grants, err := lock(ctx, c.Names, c.options()...)
 	if err != nil {
 		return err
 	}

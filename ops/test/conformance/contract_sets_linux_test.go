@@ -86,7 +86,6 @@ func (t *trial) finishAll(waiting []*call) {
 
 // lockAllTriesAtOnce first shows the reason, which needs no race: a try touches no name after the first that it loses.
 func lockAllTriesAtOnce(t *trial) {
-	t.appliesIf(t.driver.sdk.name != golang.name) // Go has no try of lock-all
 	names := t.set(3)
 	try := request{Op: opLockAll, Names: names, Try: true}
 	for i := range 2 { // the first name that two sets have in common need not be the first of either

@@ -137,51 +137,16 @@ func (s sdkSource) acquireSet(ctx context.Context, r lockRequest, opts []mortise
 			return nil, err
 		}
 		return &sdkGrant{Grant: g}, nil
-	case r.try:
-		return s.tryAll(ctx, r, opts)
 	}
-	grants, err := s.client.LockAll(ctx, r.set, opts...)
+	take := s.client.LockAll
+	if r.try {
+		take = s.client.TryLockAll
+	}
+	grants, err := take(ctx, r.set, opts...)
 	if err != nil {
 		return nil, err
 	}
 	return newGrantSet(grants.All()), nil
-}
-
-// singleTries is the number of names that tryAll tries one at a time.
-const singleTries = 32
-
-// tryAll acquires all names without joining a queue. It tries the first names one at a time, because hosts that start
-// together could otherwise each get a part of the names, and all fail.
-func (s sdkSource) tryAll(ctx context.Context, r lockRequest, opts []mortise.AcquireOption) (heldLock, error) {
-	grants := make([]*mortise.Grant, len(r.set))
-	try := func(i int) (err error) {
-		grants[i], err = s.client.TryLock(ctx, r.set[i], opts...)
-		return err
-	}
-	if err := try(0); err != nil {
-		return nil, err
-	}
-	var err error
-	next := 1
-	for ; err == nil && next < min(len(grants), singleTries); next++ {
-		err = try(next)
-	}
-	if err == nil {
-		err = concurrently(len(grants)-next, func(i int) error { return try(next + i) })
-	}
-	held := newGrantSet(slices.DeleteFunc(grants, func(g *mortise.Grant) bool { return g == nil }))
-	if err == nil {
-		return held, nil
-	}
-	undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-	defer cancel()
-	if r.minHold > 0 {
-		if _, liftErr := held.SetMinHold(undo, 0); liftErr != nil {
-			return nil, fmt.Errorf("the locks were not all acquired, and some may keep their minimum hold: %w", liftErr)
-		}
-	}
-	_ = held.Release(undo) // the locks otherwise end with the session
-	return nil, err
 }
 
 // concurrently calls f for 0 to n-1, and returns the error of the lowest argument.
