@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -117,11 +118,17 @@ func (g *Grant) endForClose() {
 	g.end(&LostError{Name: g.name, Token: g.token, Reason: LostClosed, Cause: errSessionClosed, At: time.Now()})
 }
 
-// overdue reports whether the time of the hold has run out. Unlike Err, it also tells that after endForClose.
-func (g *Grant) overdue() bool {
-	now := g.s.clock()
-	return now >= g.validUntil(now)
+// interrupted reports whether the grant is invalid because its time has run out.
+func (g *Grant) interrupted() bool {
+	lost, ok := g.Err().(*LostError)
+	if ok && lost.Reason == LostClosed { // the hold may have outlasted the grant
+		now := g.s.clock()
+		return now >= g.validUntil(now)
+	}
+	return ok && slices.Contains(interruptions, lost.Reason)
 }
+
+var interruptions = []LostReason{LostMaxHold, LostDeadline, LostSuspended, LostUnconfirmed, LostDenied}
 
 // cause returns the recorded reason why the grant ended, or nil. It does not read the clock.
 func (g *Grant) cause() error {
@@ -425,7 +432,7 @@ func (g *Grant) release(ctx context.Context) error {
 func (g *Grant) startRelease() {
 	e := g.endState()
 	e.releaseDone = make(chan struct{})
-	if g.Err() != nil && g.overdue() {
+	if g.interrupted() {
 		g.markLost(core.LostDeadline) // in case it is suspended, or a close has ended it
 	}
 	g.end(ErrReleased)

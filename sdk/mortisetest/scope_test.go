@@ -288,9 +288,7 @@ func TestCloseKeepsOnlyTheLocksOfScopes(t *testing.T) {
 				}
 				return nil
 			}, tier)
-			if err != nil {
-				t.Error(err)
-			}
+			requireReason(t, err, mortise.LostClosed)
 		})
 	}
 }
