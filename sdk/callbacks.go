@@ -6,6 +6,7 @@ import (
 	"log"
 	"log/slog"
 	"runtime/debug"
+	"sync"
 
 	"github.com/mortise-lock/mortise/proto/fast"
 )
@@ -42,6 +43,38 @@ func recovering[T any](fn func(T)) func(T) {
 func doRecovering(ctx context.Context, b fast.Backend, op fast.Op) (_ fast.Result, err error) {
 	defer recoverCallback(&err)
 	return b.Do(ctx, op)
+}
+
+// maxQueuedCallbacks bounds the memory that a blocked callback costs.
+const maxQueuedCallbacks = 100_000
+
+// callbackQueue runs callbacks in order on a goroutine of its own. A callback that blocked the reader of a stream would
+// keep the responses to renewals from arriving. The zero value is empty. It is safe for concurrent use.
+type callbackQueue struct {
+	mu      sync.Mutex
+	pending []func() // the first is running
+}
+
+// push drops fn if the queue is full.
+func (q *callbackQueue) push(fn func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.pending) == 0 {
+		go q.run(fn)
+	}
+	if len(q.pending) < maxQueuedCallbacks {
+		q.pending = append(q.pending, fn)
+	}
+}
+
+func (q *callbackQueue) run(fn func()) {
+	callRecovering(fn)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pending[0], q.pending = nil, q.pending[1:]
+	if len(q.pending) > 0 {
+		go q.run(q.pending[0])
+	}
 }
 
 // recoveringHandler does not cover derived handlers, because the SDK derives none.

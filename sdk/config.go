@@ -92,6 +92,7 @@ type Config struct {
 	// own caller, and one at the release of a claim that has outlasted its reservation.
 	// [Client.Share] logs each failure of its function, and a wait for workers with another number of partitions.
 	// Default: those three warnings and the two messages of Share go to [slog.Default], and nothing else is logged.
+	// A logger that blocks delays no renewal, but loses the records beyond 100,000.
 	Logger *slog.Logger
 	// Hook, if set, observes every acquire and its grant, for metrics and traces.
 	Hook Hook

@@ -3,9 +3,7 @@ package mortise
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -43,47 +41,13 @@ func (s *Session) acquireFast(ctx context.Context, name string, wait bool, set *
 	if limit, ok := ctx.Deadline(); ok && wait {
 		req.Urgent = time.Until(limit) < core.MinFastPatience
 	}
-	s.step(func(c *core.Session, now core.Time, out *core.Output) { g.fast.lock = c.AcquireFast(now, req, out) })
+	s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		call.startedAt, g.fast.lock = now, c.AcquireFast(now, req, out)
+	})
 	if wait {
 		defer s.c.waits.monitor(func() error { return s.outageCause(g, call) }).stop()
 	}
 	return g.await(ctx, call, set.onQueued)
-}
-
-// applyFastResult applies r if its effect differs from that in the strict tier, and reports whether it did. It requires
-// Session.mu.
-func (g *Grant) applyFastResult(r *core.Result) bool {
-	switch {
-	case r.Kind == core.ResultGranted:
-		g.token, g.maxHoldAt = Token(r.Token), r.MaxHoldAt
-		g.setLease(r.Deadline, noLease)
-		close(g.call.ready)
-		g.call = nil
-		g.logFast("lock granted")
-	case r.Kind == core.ResultExtended:
-		g.ownDeadline.Store(int64(r.Deadline))
-		g.fast.denial.Store(nil)
-	case r.Kind == core.ResultRetrying && g.call == nil: // a renewal has failed
-		if err := g.errorOf(r.Failure); errors.Is(err, ErrDenied) {
-			g.fast.denial.Store(&err)
-		}
-	case r.Kind == core.ResultReleased:
-		g.settled = true
-		g.finishRelease(r.Failure)
-		if r.Failure == nil {
-			g.logFast("lock released")
-		}
-	default:
-		return false
-	}
-	return true
-}
-
-// logFast omits the token, which would let a reader release the lock. It requires Session.mu.
-func (g *Grant) logFast(message string) {
-	if s := g.s; s.logging(slog.LevelInfo) {
-		s.logs = append(s.logs, func() { s.c.log.Info(message, "lock", g.name, "tier", "fast") })
-	}
 }
 
 // awaitFastRelease returns the result of a release that has started.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/url"
 	"slices"
 	"strconv"
@@ -333,9 +334,12 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 	return err
 }
 
-func (g *Grant) logLost(err *LostError) {
-	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(),
-		"actor", err.Actor, "comment", err.Comment, "cause", Reason(err))
+// logID identifies the grant in a log. It omits the token of a fast lock, which would let a reader release the lock.
+func (g *Grant) logID() slog.Attr {
+	if g.fast != nil {
+		return slog.String("tier", "fast")
+	}
+	return slog.Int64("token", int64(g.token))
 }
 
 // Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if

@@ -65,13 +65,13 @@ type Session struct {
 	denial atomic.Pointer[lockv1.Failure]
 	// spareTimer is nil or a stopped timer for awaitAck, which saves three allocations per release.
 	spareTimer atomic.Pointer[time.Timer]
+	logs       callbackQueue
 
 	mu        sync.Mutex
 	core      *core.Session
 	out       core.Output
 	streams   map[core.StreamID]*stream
-	direct    *stream  // whose frame the current step sends once mu is released, or nil
-	logs      []func() // log calls and other work deferred until mu is released
+	direct    *stream // whose frame the current step sends once mu is released, or nil
 	timer     *time.Timer
 	timerAt   time.Duration
 	streamErr error // the most recent stream failure, for error messages
@@ -104,14 +104,11 @@ func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)
 	now := s.clock()
 	fn(s.core, now, &s.out)
 	s.execute(now)
-	direct, logs := s.direct, s.logs
-	s.direct, s.logs = nil, nil
+	direct := s.direct
+	s.direct = nil
 	s.mu.Unlock()
 	if direct != nil {
 		direct.sendDirect()
-	}
-	for _, f := range logs {
-		f()
 	}
 }
 
@@ -149,10 +146,9 @@ func (s *Session) execute(now core.Time) {
 		close(s.fastReleased)
 		s.fastReleased = nil
 	}
-	if late := out.Late; late > 0 {
-		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
-	}
-	s.logSuspensions(out.Suspended, out.Resumed)
+	s.logCount(slog.LevelWarn, "renewals are late", out.Late)
+	s.logCount(slog.LevelWarn, "locks suspended", out.Suspended)
+	s.logCount(slog.LevelInfo, "locks resumed", out.Resumed)
 	if out.Closed && s.err == nil {
 		s.markEnded(out.Failure)
 	}
@@ -164,6 +160,9 @@ func (s *Session) execute(now core.Time) {
 
 // sharedLeaseOf returns the deadline that the grants of a lease read, creating it if needed. It requires mu.
 func sharedLeaseOf(l *core.Lease) *sharedLease {
+	if l == nil {
+		return noLease
+	}
 	if l.Owner == nil {
 		l.Owner = new(sharedLease)
 	}
@@ -201,7 +200,7 @@ func (s *Session) markEnded(f *lockv1.Failure) {
 	s.state, s.err, s.failure = Closed, errSessionClosed, f
 	if f != nil {
 		s.state, s.err = Lost, fmt.Errorf("%w: %w", ErrSessionEnded, failureError(f))
-		s.logs = append(s.logs, func() { s.c.log.Error("session rejected", "reason", s.err) })
+		s.log(slog.LevelError, "session rejected", slog.Any("reason", s.err))
 	}
 	if s.timer != nil {
 		s.timer.Stop()
@@ -219,20 +218,13 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 	if !ok || g.settled {
 		return
 	}
-	if g.fast != nil && g.applyFastResult(r) {
-		return
-	}
 	switch r.Kind {
 	case core.ResultGranted:
 		g.token, g.maxHoldAt = Token(r.Token), r.MaxHoldAt
 		g.setLease(r.Deadline, sharedLeaseOf(r.Lease))
 		close(g.call.ready)
-		if s.logging(slog.LevelInfo) {
-			waited := now - g.call.startedAt
-			s.logs = append(s.logs, func() {
-				s.c.log.Info("lock granted", "lock", g.name, "token", int64(g.token), "waited", waited)
-			})
-		}
+		s.log(slog.LevelInfo, "lock granted", slog.String("lock", g.name), g.logID(),
+			slog.Duration("waited", now-g.call.startedAt))
 		g.call = nil
 	case core.ResultMoved:
 		g.setLease(r.Deadline, sharedLeaseOf(r.Lease))
@@ -253,7 +245,14 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 	case core.ResultClaimed:
 		g.endState().reservedUntil = now + time.Duration(r.Reservation.GetRemainingMs())*time.Millisecond
 	case core.ResultRetrying:
-		g.call.rejection = r.Failure
+		if g.call != nil {
+			g.call.rejection = r.Failure
+		} else if err := g.errorOf(r.Failure); errors.Is(err, ErrDenied) { // the renewal of a fast lock has failed
+			g.fast.denial.Store(&err)
+		}
+	case core.ResultExtended:
+		g.ownDeadline.Store(int64(r.Deadline))
+		g.fast.denial.Store(nil)
 	case core.ResultSuspect:
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultSuspended:
@@ -263,16 +262,17 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.resume(now)
 	case core.ResultLost:
 		g.settled = true
-		err := g.lose(r.Loss)
-		if err != nil && s.logging(slog.LevelWarn) {
-			s.logs = append(s.logs, func() { g.logLost(err) })
+		if err := g.lose(r.Loss); err != nil {
+			s.log(slog.LevelWarn, "lock lost", slog.String("lock", g.name), g.logID(),
+				slog.String("reason", err.Reason.String()), slog.String("actor", err.Actor),
+				slog.String("comment", err.Comment), slog.String("cause", Reason(err)))
 		}
 		g.finishRelease(nil)
 	case core.ResultReleased:
 		g.settled = true
 		g.finishRelease(r.Failure)
-		if s.logging(slog.LevelInfo) {
-			s.logs = append(s.logs, func() { s.c.log.Info("lock released", "lock", g.name, "token", int64(g.token)) })
+		if r.Failure == nil {
+			s.log(slog.LevelInfo, "lock released", slog.String("lock", g.name), g.logID())
 		}
 	}
 }
@@ -295,7 +295,21 @@ func (s *Session) unavailable() error {
 	return ErrUnavailable
 }
 
-func (s *Session) logging(l slog.Level) bool { return s.c.log.Enabled(context.Background(), l) }
+// log queues a record for Config.Logger. It allocates nothing if the level is disabled.
+func (s *Session) log(level slog.Level, message string, attrs ...slog.Attr) {
+	if ctx := context.Background(); s.c.log.Enabled(ctx, level) {
+		r := slog.NewRecord(time.Now(), level, message, 0)
+		r.AddAttrs(attrs...)
+		s.logs.push(func() { _ = s.c.log.Handler().Handle(ctx, r) })
+	}
+}
+
+// logCount logs one line for all locks of a step, if there are any, because an outage affects them all.
+func (s *Session) logCount(level slog.Level, message string, locks int) {
+	if locks > 0 {
+		s.log(level, message, slog.Int("locks", locks))
+	}
+}
 
 // State returns the session's current state. It makes no network call.
 func (s *Session) State() State {
@@ -381,6 +395,9 @@ func (s *Session) close(ctx context.Context) error {
 		err = fmt.Errorf("%w: session close failed; its locks will expire after the TTL: %w", ErrUnknown, s.Err())
 	}
 	s.wg.Wait()
+	logged := make(chan struct{})
+	s.logs.push(func() { close(logged) })
+	_ = s.awaitAck(ctx, logged, 0) // the process may exit next
 	s.c.removeSession(s)
 	return err
 }

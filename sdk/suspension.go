@@ -43,24 +43,10 @@ type suspender struct {
 	continueFenced bool
 	onSuspended    func()
 	onResumed      func(time.Duration)
-	reported       chan struct{} // closed when the latest of these callbacks has returned; guarded by Session.mu
+	reports        callbackQueue // of these two callbacks
 
 	current atomic.Pointer[suspension] // the latest suspension, until it is resumed
 	period  atomic.Pointer[period]     // allocated on first use, and reset by a resumption
-}
-
-// report runs a callback after the earlier ones. It uses a new goroutine, because the caller may be the one that reads
-// the responses to renewals. It requires Session.mu.
-func (r *suspender) report(callback func()) {
-	previous, done := r.reported, make(chan struct{})
-	r.reported = done
-	go func() {
-		defer close(done)
-		if previous != nil {
-			<-previous
-		}
-		callRecovering(callback)
-	}()
 }
 
 // A suspension is immutable.
@@ -198,7 +184,7 @@ func (g *Grant) suspend(since time.Duration) {
 	}
 	r.current.Store(current)
 	if r.onSuspended != nil && g.cause() == nil {
-		r.report(r.onSuspended)
+		r.reports.push(r.onSuspended)
 	}
 }
 
@@ -209,16 +195,6 @@ func (g *Grant) resume(now time.Duration) {
 	ended := r.current.Swap(nil)
 	close(ended.resumed)
 	if r.onResumed != nil && g.cause() == nil {
-		r.report(func() { r.onResumed(now - ended.since) })
-	}
-}
-
-// logSuspensions logs one line for all grants of a step, because an outage affects them all. It requires mu.
-func (s *Session) logSuspensions(suspended, resumed int) {
-	if suspended > 0 {
-		s.logs = append(s.logs, func() { s.c.log.Warn("locks suspended", "locks", suspended) })
-	}
-	if resumed > 0 {
-		s.logs = append(s.logs, func() { s.c.log.Info("locks resumed", "locks", resumed) })
+		r.reports.push(func() { r.onResumed(now - ended.since) })
 	}
 }
