@@ -1,7 +1,6 @@
 package mortise
 
 import (
-	"crypto/tls"
 	"slices"
 	"time"
 
@@ -41,12 +40,17 @@ var commonDialOptions = []grpc.DialOption{
 	grpc.WithWriteBufferSize(bufferBytes),
 }
 
-// dialOptions returns the options for long-lived connections to gateways. A nil config means plaintext.
-func dialOptions(config *tls.Config) []grpc.DialOption {
+// dialOptions returns the options for long-lived connections to gateways.
+func dialOptions(cfg *Config) []grpc.DialOption {
 	creds, readBuffer := insecure.NewCredentials(), bufferBytes
-	if config != nil {
-		creds, readBuffer = credentials.NewTLS(config), 0 // TLS has a buffer
+	if cfg.TLS != nil {
+		creds, readBuffer = credentials.NewTLS(cfg.TLS), 0 // TLS has a buffer
 	}
-	return append(slices.Clip(commonDialOptions), grpc.WithTransportCredentials(creds),
+	opts := append(slices.Clip(commonDialOptions), grpc.WithTransportCredentials(creds),
 		grpc.WithReadBufferSize(readBuffer))
+	if cfg.Credentials != nil {
+		token := clientCredentials{cfg.Credentials, cfg.AllowPlaintextToken, cfg.Logger}
+		opts = append(opts, grpc.WithPerRPCCredentials(token))
+	}
+	return append(opts, cfg.DialOptions...)
 }

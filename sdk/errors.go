@@ -135,22 +135,7 @@ const (
 func (r LostReason) String() string { return core.LostReason(r).String() }
 
 // Name returns a stable identifier for a metric label, such as "max_hold". The other SDKs use the same ones.
-func (r LostReason) Name() string { return lostReasonNames[r] }
-
-var lostReasonNames = map[LostReason]string{
-	LostDeadline:        "deadline",
-	LostSuspended:       "suspended",
-	LostMaxHold:         "max_hold",
-	LostClosed:          "closed",
-	LostExpired:         "expired",
-	LostForced:          "forced",
-	LostRevoked:         "revoked",
-	LostReleasedByToken: "released_by_token",
-	LostSession:         "session",
-	LostStrictOnly:      "strict_only",
-	LostDenied:          "denied",
-	LostUnconfirmed:     "unconfirmed",
-}
+func (r LostReason) Name() string { return core.LostReason(r).Name() }
 
 // LostError reports that a grant was lost or suspended. Another client may already hold the lock, so
 // the caller must stop using the protected resource. It matches [ErrNotHeld].

@@ -48,15 +48,6 @@ type conn struct {
 	users   int
 }
 
-func (p *pool) options() []grpc.DialOption {
-	opts := dialOptions(p.cfg.TLS)
-	if p.cfg.Credentials != nil {
-		creds := clientCredentials{p.cfg.Credentials, p.cfg.AllowPlaintextToken, p.cfg.Logger}
-		opts = append(opts, grpc.WithPerRPCCredentials(creds))
-	}
-	return append(opts, p.cfg.DialOptions...)
-}
-
 // get returns a connection to a gateway. The caller must hand it back to pool.put.
 func (p *pool) get(gateway int) (*conn, error) {
 	p.mu.Lock()
@@ -82,7 +73,7 @@ func (p *pool) get(gateway int) (*conn, error) {
 
 func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
 	e := parseEndpoint(p.cfg.Endpoints[endpoint])
-	target, opts := url.URL{Scheme: "passthrough", Path: "/" + e.addr}, p.options()
+	target, opts := url.URL{Scheme: "passthrough", Path: "/" + e.addr}, dialOptions(&p.cfg)
 	if r := p.resolvers[endpoint]; r != nil {
 		target.Scheme, target.Path, opts = r.Scheme(), "/"+e.authority, append(opts, grpc.WithResolvers(r))
 	}

@@ -59,11 +59,7 @@ func (r *hostResolver) run(ctx context.Context) {
 		}
 		slices.Sort(addrs)
 		r.update(addrs)
-		select {
-		case <-time.After(minLookupInterval):
-		case <-ctx.Done():
-			return
-		}
+		sleep(ctx, minLookupInterval)
 		select {
 		case <-r.refresh:
 		case <-ctx.Done():

@@ -40,15 +40,12 @@ func newStrictOnlyCache(
 	go func() {
 		for first := true; first || ctx.Err() == nil; first = false {
 			// The interval includes the fetch, so that a client without patterns tries almost continuously.
-			next := time.After(strictOnlyRefresh*4/5 + time.Duration(random()%uint64(strictOnlyRefresh*2/5)))
+			next := time.Now().Add(strictOnlyRefresh*4/5 + time.Duration(random()%uint64(strictOnlyRefresh*2/5)))
 			c.refresh(ctx, fetch)
 			if first {
 				close(c.attempted)
 			}
-			select {
-			case <-ctx.Done():
-			case <-next:
-			}
+			sleep(ctx, time.Until(next))
 		}
 	}()
 	return c

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
@@ -133,29 +134,26 @@ const (
 	LostUnconfirmed
 )
 
-var lostReasonText = [...]string{
-	0:                   "unknown reason",
-	LostDeadline:        "lease was not renewed in time",
-	LostSuspended:       "suspended until its lease is renewed",
-	LostMaxHold:         "maximum hold time reached",
-	LostClosed:          "session closed",
-	LostExpired:         "lease expired on the server",
-	LostForced:          "force-released by an admin",
-	LostRevoked:         "session revoked by an admin",
-	LostReleasedByToken: "released by another client using its fencing token",
-	LostSession:         "session rejected by the server",
-	LostStrictOnly:      "the name became strict-only",
-	LostDenied:          "renewal denied",
-	LostUnconfirmed:     "the server could not confirm the suspended hold",
+var lostReasons = map[LostReason]struct{ name, text string }{
+	LostDeadline:        {"deadline", "lease was not renewed in time"},
+	LostSuspended:       {"suspended", "suspended until its lease is renewed"},
+	LostMaxHold:         {"max_hold", "maximum hold time reached"},
+	LostClosed:          {"closed", "session closed"},
+	LostExpired:         {"expired", "lease expired on the server"},
+	LostForced:          {"forced", "force-released by an admin"},
+	LostRevoked:         {"revoked", "session revoked by an admin"},
+	LostReleasedByToken: {"released_by_token", "released by another client using its fencing token"},
+	LostSession:         {"session", "session rejected by the server"},
+	LostStrictOnly:      {"strict_only", "the name became strict-only"},
+	LostDenied:          {"denied", "renewal denied"},
+	LostUnconfirmed:     {"unconfirmed", "the server could not confirm the suspended hold"},
 }
 
 // String returns a description for error messages.
-func (r LostReason) String() string {
-	if int(r) >= len(lostReasonText) {
-		r = 0
-	}
-	return lostReasonText[r]
-}
+func (r LostReason) String() string { return cmp.Or(lostReasons[r].text, "unknown reason") }
+
+// Name returns a stable identifier.
+func (r LostReason) Name() string { return lostReasons[r].name }
 
 // Loss is the reason for a lost hold, with the admin's identity and comment if an admin caused it.
 type Loss struct {

@@ -55,9 +55,9 @@ func takeAdvisoryLock(ctx context.Context, tx Tx, table string, g Grant) error {
 	return err
 }
 
-// hasRows runs a query in PostgreSQL, which reports selected rows as affected.
-func hasRows(ctx context.Context, tx Tx, query string) (bool, error) {
-	r, err := tx.ExecContext(ctx, query)
+// hasRows reports whether a statement affects any row. PostgreSQL also reports selected rows as affected.
+func hasRows(ctx context.Context, tx Tx, query string, args ...any) (bool, error) {
+	r, err := tx.ExecContext(ctx, query, args...)
 	if err != nil {
 		return false, err
 	}

@@ -135,13 +135,8 @@ func (t Table) checkArguments(tx Tx, resource string, tok mortise.Token) (string
 // recordToken locks the resource's row, and stores tok unless the row has a higher token. PostgreSQL and SQLite
 // themselves refuse this write if the snapshot lacks the previous one.
 func recordToken(ctx context.Context, tx Tx, table, resource string, tok int64) (accepted bool, err error) {
-	r, err := tx.ExecContext(ctx, "INSERT INTO "+table+" AS f (resource, token) VALUES ($1, $2) "+
+	return hasRows(ctx, tx, "INSERT INTO "+table+" AS f (resource, token) VALUES ($1, $2) "+
 		"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token", resource, tok)
-	if err != nil {
-		return false, err
-	}
-	n, err := r.RowsAffected()
-	return n > 0, err
 }
 
 // ErrNotExclusive is returned for a shared or counted grant, for which a lower token does not imply a stale holder.
