@@ -43,7 +43,7 @@ func (b *testbed) rivalOptions() []mortise.AcquireOption {
 // notApplicable is the panic that ends a trial whose scenario needs a feature of the other tier.
 type notApplicable struct{}
 
-func (notApplicable) Error() string { return "the scenario does not apply to this tier" }
+func (notApplicable) Error() string { return "the scenario does not apply to this tier or SDK" }
 
 func (t *trial) appliesIf(condition bool) {
 	if !condition {

@@ -14,6 +14,14 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
+// socketOnly marks a scenario that concerns the WebSocket. contractPage states what gRPC does instead.
+func socketOnly(run func(*trial)) func(*trial) {
+	return func(t *trial) {
+		t.appliesIf(!t.driver.sdk.grpc)
+		run(t)
+	}
+}
+
 // A responseForm is one way in which a proxy may pass on the gateway's response to a handshake.
 type responseForm struct {
 	name, template string

@@ -201,7 +201,7 @@ var contract = []scenario{
 	{"wrong TLS settings are reported with the remedy", tlsMistakes},
 
 	// Networks. The steps are in contract_networks_linux_test.go.
-	{"an endpoint may have a path prefix", pathPrefix},
+	{"an endpoint may have a path prefix", socketOnly(pathPrefix)},
 	{"a URL may have an upper-case scheme and the default port", urlForms},
 	{"userinfo, a query and a fragment are refused", refusedEndpoints},
 	{"a host name may have an underscore", hostNamed("lock_service.example.com")},
@@ -215,8 +215,8 @@ var contract = []scenario{
 	{"a token over plaintext needs the option", plaintextToken},
 
 	// Connections. The steps are in contract_handshakes_linux_test.go.
-	{"every form of an HTTP response is accepted", acceptsResponseForms},
-	{"a proxy that drops the upgrade is reported with the remedy", droppedUpgrade},
+	{"every form of an HTTP response is accepted", socketOnly(acceptsResponseForms)},
+	{"a proxy that drops the upgrade is reported with the remedy", socketOnly(droppedUpgrade)},
 	{"concurrent calls share one connection", oneConnection},
 
 	// Releases, and the options of fast locks. The steps are in contract_fast_linux_test.go.
