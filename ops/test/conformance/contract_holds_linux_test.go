@@ -308,7 +308,9 @@ func closeDuring(kind op) func(*trial) {
 
 		c.do(opClose)
 		holder.inBody(opAwaitStop).succeeds().atOnce()
-		holder.inBody(opCheck).returns(errLost)
+		if kind == opScope || t.driver.sdk.name != java.name { // Java first interrupts a leader, and waits for it
+			holder.inBody(opCheck).returns(errLost)
+		}
 		wait.returns(errClosed)
 		c.start(request{Op: opLock, Name: t.name + "/later"}).returns(errClosed)
 		t.awaitLock(busy, 1, 0)
