@@ -9,7 +9,7 @@ import type { Grant } from "./grant.js";
 import { type Grants, grantsOf } from "./grants.js";
 
 /** "mysql" includes MariaDB. */
-export type Dialect = "postgres" | "mysql";
+export type Dialect = "postgres" | "mysql" | "sqlite";
 
 /**
  * One connection, not a pool: a client of `pg`, a connection of `mysql2/promise`, or an adapter for the transaction of
@@ -19,8 +19,14 @@ export interface SQLConnection {
   query(sql: string): PromiseLike<unknown>;
 }
 
+/** A `DatabaseSync` of `node:sqlite`. */
+export interface SQLiteConnection {
+  readonly isTransaction: boolean;
+  prepare(sql: string): { all(): unknown[] };
+}
+
 export interface FenceOptions {
-  /** Default: "postgres". */
+  /** Default: "sqlite" for a connection of `node:sqlite`, and otherwise "postgres". */
   dialect?: Dialect;
   /** "table" or "schema.table". Default: "mortise_fence". */
   table?: string;
@@ -41,10 +47,17 @@ const dialects = {
       "'idle_transaction_timeout', 'idle_write_transaction_timeout'",
     statementTimeouts: "'max_statement_time', 'max_execution_time'",
   },
+  sqlite: {
+    columns: "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
+    clientTimeouts: "", // there is no server that could enforce a timeout
+    statementTimeouts: "",
+  },
 };
 
+const isSQLite = (v: any): v is SQLiteConnection => typeof v?.prepare === "function" && "isTransaction" in v;
+
 function withDefaults({ dialect = "postgres", table = "mortise_fence" }: FenceOptions): Required<FenceOptions> {
-  check("dialect", dialect, ["postgres or mysql", (v) => Object.hasOwn(dialects, v)]);
+  check("dialect", dialect, ["postgres, mysql or sqlite", (v) => Object.hasOwn(dialects, v)]);
   const isName = (v: string) => /^(?!\d)\w+(\.(?!\d)\w+)?$/.test(v);
   check("table", table, ["letters, digits, underscores and at most one dot", isName]);
   return { dialect, table };
@@ -68,6 +81,7 @@ function countOtherEngines(table: string): string {
 /** The statements that check the tokens of some grants on one connection. */
 class Fence {
   readonly driverErrors: DriverErrors;
+  private readonly connection: SQLConnection;
   private readonly dialect: Dialect;
   private readonly table: string;
   /** In byte order, so that two transactions cannot deadlock on the rows. */
@@ -76,24 +90,27 @@ class Fence {
   private mayHaveCommitted = false;
 
   constructor(
-    private readonly connection: SQLConnection,
+    private readonly source: SQLConnection | SQLiteConnection,
     private readonly held: Grant | Grants,
     options: FenceOptions,
   ) {
-    const { dialect, table } = withDefaults(options);
+    const defaultDialect = isSQLite(source) ? "sqlite" : undefined;
+    const { dialect, table } = withDefaults({ ...options, dialect: options.dialect ?? defaultDialect });
     this.dialect = dialect;
     this.table = table;
-    check("connection", connection, ["an object with the method query", (v) => typeof v?.query === "function"]);
+    if (dialect === "sqlite") check("connection", source, ["a DatabaseSync of node:sqlite", isSQLite]);
+    else check("connection", source, ["an object with the method query", (v) => typeof v?.query === "function"]);
+    this.connection = isSQLite(source) ? { query: async (sql) => source.prepare(sql).all() } : source;
     this.grants = grantsOf(held);
     for (const { fenced, mode, name } of this.grants) {
       if (fenced && mode === "exclusive") continue;
       throw new InvalidError(`fencing requires an exclusive lock of the strict tier (got "${name}")`);
     }
-    if ("totalCount" in connection || "getConnection" in connection) {
+    if ("totalCount" in source || "getConnection" in source) {
       throw new InvalidError("connection must not be a pool, which would run each statement on another connection");
     }
     held.check();
-    this.driverErrors = new DriverErrors(connection);
+    this.driverErrors = new DriverErrors(source);
   }
 
   /** Accepts the results of `pg` and `mysql2`, and a plain array of rows. */
@@ -128,6 +145,7 @@ class Fence {
   }
 
   async inTransaction(): Promise<boolean> {
+    if (isSQLite(this.source)) return this.source.isTransaction; // a savepoint would begin a transaction
     await this.setMarker("probe");
     return this.hasMarker("probe");
   }
@@ -148,26 +166,29 @@ class Fence {
   }
 
   async warnWithoutIdleTimeout(): Promise<void> {
+    if (this.dialect === "sqlite") warnUnbounded();
     if (this.dialect === "mysql" && (await this.rows(hasIdleTimeout)).length === 0) warnUnbounded();
   }
 
   async check(): Promise<void> {
     for (const grant of this.grants) {
       await this.takeAdvisoryLock(grant);
-      // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
+      // Drivers disagree on placeholders, so the lock name is a literal. SQLite has no escape character, and would
+      // decode hexadecimal in the encoding of the database.
       const hex = Buffer.from(grant.name).toString("hex");
       if (this.dialect === "mysql") await this.recordMySQL(grant, `x'${hex}'`);
-      else await this.recordPostgres(grant, `convert_from(decode('${hex}', 'hex'), 'UTF8')`);
+      else if (this.dialect === "sqlite") await this.record(grant, `'${grant.name.replaceAll("'", "''")}'`);
+      else await this.record(grant, `convert_from(decode('${hex}', 'hex'), 'UTF8')`);
       this.held.check(); // the wait for the row may have outlasted a grant
     }
   }
 
   /**
-   * PostgreSQL itself refuses this write if the snapshot lacks the previous one. A SELECT in place of RETURNING could
-   * scan the table, because the literal's collation may differ from that of the index. Under SERIALIZABLE its predicate
-   * locks would also cover the rows of other locks.
+   * PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous write. In PostgreSQL, a
+   * SELECT in place of RETURNING could scan the table, because the literal's collation may differ from that of the
+   * index. Under SERIALIZABLE its predicate locks would also cover the rows of other locks.
    */
-  private async recordPostgres(grant: Grant, resource: string): Promise<void> {
+  private async record(grant: Grant, resource: string): Promise<void> {
     const accepted = await this.rows(
       `INSERT INTO ${this.table} AS f (resource, token) VALUES (${resource}, ${grant.token}) ` +
         "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token RETURNING token",
@@ -215,7 +236,8 @@ class Fence {
       await this.rows(`SELECT set_config(name, ${value}, true)${mark} FROM pg_settings WHERE name IN (${settings})`);
       return;
     }
-    for (const [setting, current] of await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`)) {
+    const variables = settings ? await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`) : [];
+    for (const [setting, current] of variables) {
       // These timeouts of MariaDB replace wait_timeout only if they are set.
       if (setting.startsWith("idle_") && Number(current) === 0) continue;
       const value = Math.ceil(ms / 1000) * (setting === "max_execution_time" ? 1000 : 1);
@@ -227,8 +249,8 @@ class Fence {
   }
 
   /** Runs `write` in a new transaction. */
-  async transact<T>(write: () => Promise<T>): Promise<T> {
-    await this.connection.query("BEGIN");
+  async transact<T>(write: () => T | PromiseLike<T>): Promise<T> {
+    await this.connection.query(this.dialect === "sqlite" ? "BEGIN IMMEDIATE" : "BEGIN");
     try {
       await this.limit(dialects[this.dialect].clientTimeouts);
       await this.check();
@@ -245,7 +267,8 @@ class Fence {
       await this.connection.query("COMMIT");
       return result;
     } catch (e) {
-      const connected = await this.tryQuery("ROLLBACK");
+      // SQLite has no connection that could fail, but refuses a rollback if the transaction has already ended.
+      const connected = (await this.tryQuery("ROLLBACK")) || this.dialect === "sqlite";
       if (connected || this.mayHaveCommitted || e instanceof MortiseError || !this.held.valid) throw e;
       throw this.connectionFailure(e);
     } finally {
@@ -306,17 +329,17 @@ function warnUnbounded(): void {
  *
  * It changes no setting. In PostgreSQL, if a transaction of the same role with a lower token has the row, and one of
  * its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB needs
- * idle_transaction_timeout instead. Where neither applies, it emits one process warning.
+ * idle_transaction_timeout instead. Where neither applies, as in SQLite, it emits one process warning.
  *
  * The caller's own connection can be ended in the same way. The check therefore adds a permanent listener for "error"
  * to a connection of `pg` or `mysql2`: the caller's next statement rejects, and a process warning gives the cause.
  *
  * Rejects with StaleTokenError if a later holder has written, with LostError if the grant is not valid, and with
  * InvalidError if the connection has no transaction. If the transaction's snapshot lacks the last fenced write, it
- * rejects with StaleSnapshotError in MySQL, and with the driver's serialization failure in PostgreSQL.
+ * rejects with StaleSnapshotError in MySQL, and with the driver's own error in PostgreSQL and SQLite.
  */
 export async function checkFence(
-  connection: SQLConnection,
+  connection: SQLConnection | SQLiteConnection,
   grant: Grant | Grants,
   options: FenceOptions = {},
 ): Promise<void> {
@@ -334,7 +357,7 @@ export async function checkFence(
 }
 
 /** The connections of the running calls of fencedTransaction. The database shows a transaction only after BEGIN. */
-const busy = new WeakSet<SQLConnection>();
+const busy = new WeakSet<object>();
 const outerTransaction = "the connection has a transaction, which the commit would end; call checkFence in it";
 
 /**
@@ -344,7 +367,7 @@ const outerTransaction = "the connection has a transaction, which the commit wou
  * token of each name, in byte order, and all grants must stay valid.
  *
  * A paused holder must not block the next one. Each statement, and each gap between statements, is therefore limited to
- * the lease that remains at the start. MySQL, unlike MariaDB, limits only SELECT statements.
+ * the lease that remains at the start. MySQL, unlike MariaDB, limits only SELECT statements, and SQLite nothing.
  *
  * Rejects with StaleTokenError if a later holder has written, and with LostError if the grant ends before the commit.
  * If a statement or `write` has failed too, that error is the `cause` of the LostError, unless it is a MortiseError.
@@ -353,9 +376,9 @@ const outerTransaction = "the connection has a transaction, which the commit wou
  * as after too long a pause, the error is a MortiseError whose `cause` is the original error.
  */
 export async function fencedTransaction<T>(
-  connection: SQLConnection,
+  connection: SQLConnection | SQLiteConnection,
   grant: Grant | Grants,
-  write: () => Promise<T>,
+  write: () => T | PromiseLike<T>,
   options: FenceOptions = {},
 ): Promise<T> {
   const fence = new Fence(connection, grant, options);

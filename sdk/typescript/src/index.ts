@@ -14,7 +14,7 @@ export type { Mode, Tier } from "./api.js";
 export { Client } from "./client.js";
 export * from "./errors.js";
 export { checkFence, fencedTransaction, fenceDDL } from "./fence.js";
-export type { Dialect, FenceOptions, SQLConnection } from "./fence.js";
+export type { Dialect, FenceOptions, SQLConnection, SQLiteConnection } from "./fence.js";
 export type { Grant } from "./grant.js";
 export type { Grants } from "./grants.js";
 export type { AcquireInfo, Hook, Trace } from "./hook.js";

@@ -26,6 +26,7 @@ import "./hook.test.js";
 import "./using.test.js";
 import "./server-binary.test.js";
 import "./sets.test.js";
+import "./fence-sqlite.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
 const noCert = { certFile: undefined, keyFile: undefined };

@@ -5,7 +5,9 @@ import type { Dialect } from "mortise-lock";
 import mysql from "mysql2/promise";
 import pg from "pg";
 
-export const urls: Record<Dialect, string> = {
+export type ServerDialect = Exclude<Dialect, "sqlite">;
+
+export const urls: Record<ServerDialect, string> = {
   postgres: process.env.DATABASE_URL!,
   mysql: `mysql://root@${process.env.TEST_MYSQL}/test`,
 };
@@ -14,7 +16,7 @@ export interface Database {
   query(sql: string): Promise<any>;
 }
 
-export async function connect(t: TestContext, dialect: Dialect): Promise<Database> {
+export async function connect(t: TestContext, dialect: ServerDialect): Promise<Database> {
   const db = dialect === "mysql" ? await mysql.createConnection(urls.mysql) : new pg.Client(urls.postgres);
   if (db instanceof pg.Client) await db.connect();
   t.after(() => db.end());

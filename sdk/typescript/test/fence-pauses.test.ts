@@ -8,15 +8,15 @@ import { PassThrough } from "node:stream";
 import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import knex from "knex";
-import { checkFence, Client, type Dialect, fenceDDL, fencedTransaction, type Grant, LostError } from "mortise-lock";
+import { checkFence, Client, fenceDDL, fencedTransaction, type Grant, LostError } from "mortise-lock";
 import mysql from "mysql2/promise";
 import pg from "pg";
-import { connect, type Database, isMariaDB, rows, urls } from "./databases.js";
+import { connect, type Database, isMariaDB, rows, type ServerDialect, urls } from "./databases.js";
 
 const table = "typescript_pauses";
 const maxWaitMs = 25_000; // below the shortest default timeout of the servers, the 30 s of net_read_timeout
 
-async function borrow(t: TestContext, dialect: Dialect): Promise<Database> {
+async function borrow(t: TestContext, dialect: ServerDialect): Promise<Database> {
   const pool = dialect === "mysql" ? mysql.createPool(urls.mysql) : new pg.Pool({ connectionString: urls.postgres });
   const db = await (pool instanceof pg.Pool ? pool.connect() : pool.getConnection());
   t.after(async () => {
@@ -30,7 +30,7 @@ async function borrow(t: TestContext, dialect: Dialect): Promise<Database> {
 /** The holder under test, whose write must not commit. */
 interface Holder {
   grant: Grant;
-  options: { dialect: Dialect; table: string };
+  options: { dialect: ServerDialect; table: string };
   insert: string;
   /** Releases the lock, and returns when the next holder has written. */
   succeed(): Promise<void>;
@@ -40,7 +40,7 @@ const cases: [title: string, run: (t: TestContext) => Promise<void>][] = [];
 
 type Hold = (t: TestContext, holder: Holder) => Promise<void>;
 
-function pauseTest(dialect: Dialect, title: string, hold: Hold, ttlMs?: number) {
+function pauseTest(dialect: ServerDialect, title: string, hold: Hold, ttlMs?: number) {
   const name = `typescript/pause/${dialect}/${title}`;
   const options = { dialect, table };
   const insert = (holder: string) => `INSERT INTO typescript_paused_writes VALUES ('${name}', '${holder}')`;

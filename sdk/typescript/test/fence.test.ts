@@ -3,14 +3,14 @@
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
 import knex from "knex";
-import { checkFence, Client, type Dialect, fenceDDL, fencedTransaction, LostError } from "mortise-lock";
+import { checkFence, Client, fenceDDL, fencedTransaction, LostError } from "mortise-lock";
 import { type Grant, type SQLConnection, StaleTokenError } from "mortise-lock";
 import mysql from "mysql2/promise";
 import pg from "pg";
-import { connect, isMariaDB, rows, urls } from "./databases.js";
+import { connect, isMariaDB, rows, type ServerDialect, urls } from "./databases.js";
 import "./fence-cost.test.js";
 
-async function setUp(t: TestContext, dialect: Dialect) {
+async function setUp(t: TestContext, dialect: ServerDialect) {
   const client = Client.fromEnv({ ttlMs: 600_000 });
   t.after(() => client.close());
   const db = await connect(t, dialect);
@@ -32,7 +32,7 @@ test("a connection without an idle timeout warns once", async (t) => {
   }
 });
 
-const rejections: Record<Dialect, Record<string, object>> = {
+const rejections: Record<ServerDialect, Record<string, object>> = {
   postgres: { "REPEATABLE READ": { code: "40001" }, SERIALIZABLE: { code: "40001" } },
   mysql: { "REPEATABLE READ": { name: "StaleSnapshotError" } },
 };
