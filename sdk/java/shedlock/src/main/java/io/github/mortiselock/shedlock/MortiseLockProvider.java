@@ -64,7 +64,8 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
     }
 
     /**
-     * Takes a lock if it is free, and the thread is not interrupted.
+     * Takes a lock if it is free, and the thread is not interrupted. The result is also empty if {@code lockAtMostFor},
+     * which counts from the grant's arrival, passes before the task can start.
      *
      * @throws LockException if the service is unavailable or rejects the acquire, or the lock is lost at once
      */
@@ -72,8 +73,8 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
         LockOptions options = LockOptions.exclusive().withMaxSuspend(Duration.ZERO).withMinHold(minHold(configuration));
         try {
-            return client.tryLock(prefix + configuration.getName(), options).map(grant -> {
-                beginScope(grant, configuration);
+            Optional<Grant> granted = client.tryLock(prefix + configuration.getName(), options);
+            return granted.filter(grant -> beginScope(grant, configuration)).map(grant -> {
                 CURRENT.get().push(grant);
                 return new HeldLock(configuration, grant, CURRENT.get());
             });
@@ -85,17 +86,18 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
         }
     }
 
-    private static void beginScope(Grant grant, LockConfiguration configuration) {
+    private static boolean beginScope(Grant grant, LockConfiguration configuration) {
         try {
             grant.beginScope();
             grant.resetMaxHold(maxHold(configuration)); // as an option, a short limit could make the acquire fail
+            return true;
         } catch (LockLostException e) {
-            // ShedLock expects a free lock to be granted even if lockAtMostFor is shorter than the call.
+            grant.setMinHoldAsync(Duration.ZERO);
+            grant.releaseAsync();
             if (e.lossReason() != LossReason.MAX_HOLD) {
-                grant.setMinHoldAsync(Duration.ZERO);
-                grant.releaseAsync();
                 throw e;
             }
+            return false;
         }
     }
 

@@ -101,6 +101,13 @@ class MortiseLockProviderTest extends ProviderContract {
     }
 
     @Test
+    void taskDoesNotStartAfterItsLockAtMostFor() {
+        assertTrue(lock(provider, "job", ZERO).isEmpty());
+        assertUnlocked("job");
+        lock(provider, "job", ofHours(1)).orElseThrow().unlock();
+    }
+
+    @Test
     void lateUnlockLeavesTheSuccessorAlone() throws Exception {
         SimpleLock stuck = lock(provider, "job", ofMillis(100)).orElseThrow();
         eventually(() -> lock(provider, "job", ofHours(1)).isPresent());

@@ -116,9 +116,8 @@ abstract class ProviderContract extends AbstractExtensibleLockProviderIntegratio
     }
 
     @Test
-    void acceptsAnyLockAtMostFor() {
+    void acceptsALongLockAtMostFor() {
         lock(getLockProvider(), "job", ofDays(365)).orElseThrow().unlock();
-        lock(getLockProvider(), "job", ZERO).orElseThrow().unlock();
     }
 
     @Test
