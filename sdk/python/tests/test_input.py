@@ -36,7 +36,7 @@ def test_token_variation(connect: Connect, name: str, token_file: Path, form: st
     ("content", "cause"),
     [
         (b" \n", "is empty"),
-        ("secret".encode("utf-16"), NOT_UTF8),
+        ("secret".encode("utf-16-le"), NOT_UTF8),
         (b"secret\xe9", NOT_UTF8),
         (b'"secret"\n', "is in quotes"),
         (b"bearer secret", 'starts with "Bearer"'),
@@ -89,11 +89,25 @@ def test_concatenated_pem_files_have_marks(connect: Connect, name: str, tmp_path
     assert connect(ca_file=tmp_path / "ca").lock(name, timeout=30).release()
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_token_and_ca_in_utf16(connect: Connect, name: str, token_file: Path, encoding: str) -> None:
+    ca_file = token_file.with_name("ca")
+    token_file.write_text(f"\ufeff{TOKEN}\r\n", encoding)
+    ca_file.write_text(f"\ufeff# café\r\n{pem('cert_file')}\ufeff{pem('ca_file')}", encoding)
+    assert connect(ca_file=ca_file, **NO_CERT).lock(name, timeout=30).release()
+
+
+def test_ca_may_be_a_trusted_certificate(connect: Connect, name: str, tmp_path: Path) -> None:
+    """OpenSSL accepts this kind of block in a file, but not in the cadata of ssl."""
+    (tmp_path / "ca").write_text(pem("ca_file").replace(" CERTIFICATE", " TRUSTED CERTIFICATE"))
+    assert connect(ca_file=tmp_path / "ca").lock(name, timeout=30).release()
+
+
 @pytest.mark.parametrize("option", PEM_OPTIONS)
 def test_pem_is_refused_with_the_cause(connect: Connect, tmp_path: Path, option: str) -> None:
     encrypted = pem("key_file").replace("PRIVATE", "ENCRYPTED PRIVATE")
     for content, cause in [
-        (pem(option).encode("utf-16"), NOT_UTF8),
+        (pem(option).encode("utf-16-le" if option == "ca_file" else "utf-16"), NOT_UTF8),
         (b"", "has no .* in PEM format"),
         (encrypted.encode(), "has no (certificate|unencrypted private key) in PEM format"),
     ]:

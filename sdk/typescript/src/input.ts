@@ -7,6 +7,7 @@ const { TextDecoder } = process.getBuiltinModule("node:util"); // jsdom lacks th
 
 const maxTokenFile = 64 << 10;
 const maxPemFile = 1 << 20;
+const markedEncodings: Record<number, string> = { 0xfe: "utf-16be", 0xff: "utf-16le" }; // UTF-8 has neither byte
 const notUtf8 = "is not UTF-8 text; save the file as UTF-8";
 
 const tokenFaults: [(token: string) => boolean, string][] = [
@@ -30,7 +31,7 @@ function readText(path: string, limit: number): string {
   try {
     for (let length = 0; length <= limit; ) {
       const count = readSync(file, content.subarray(length));
-      if (count === 0) return new TextDecoder().decode(content.subarray(0, length));
+      if (count === 0) return new TextDecoder(markedEncodings[content[0]]).decode(content.subarray(0, length));
       length += count;
     }
   } finally {

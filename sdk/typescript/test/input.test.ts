@@ -15,7 +15,7 @@ const pemOptions = ["caFile", "certFile", "keyFile"] as const;
 const notUtf8 = "is not UTF-8 text; save the file as UTF-8";
 
 const pem = (option: keyof typeof pemVariables) => readFileSync(process.env[pemVariables[option]]!, "utf8");
-const utf16 = (text: string) => Buffer.from(`\ufeff${text}`, "utf16le");
+const utf16 = (text: string) => Buffer.from(text, "utf16le");
 
 function save(t: TestContext, content: string | Buffer): string {
   const dir = mkdtempSync(join(tmpdir(), "input-"));
@@ -88,6 +88,14 @@ test("a PEM file may have byte order marks, CRLF and comments in any encoding", 
     await lockOnce(fromEnv({}, { caFile, certFile, keyFile }));
   }
   await lockOnce(fromEnv({}, { caFile: save(t, `\ufeff${pem("certFile")}\ufeff${pem("caFile")}`) }));
+});
+
+test("token and PEM files may be UTF-16 with a byte order mark", async (t) => {
+  for (const encode of [utf16, (text: string) => utf16(text).swap16()]) {
+    await lockOnce(withTokenFile(save(t, encode(`\ufeff${token}\r\n`))));
+    const [caFile, certFile, keyFile] = pemOptions.map((option) => save(t, encode(`\ufeff# café\r\n${pem(option)}`)));
+    await lockOnce(fromEnv({}, { caFile, certFile, keyFile }));
+  }
 });
 
 test("a PEM file is refused with the cause", (t) => {

@@ -27,22 +27,27 @@ _PEM_BLOCKS = {
 }
 
 
-def _read_text(path: str, limit: int) -> str:
-    """Return a file without its byte order mark. Invalid bytes become U+FFFD, because a PEM comment may have them."""
+def _read_text(path: str, limit: int, allow_utf16: bool) -> tuple[str, bool]:
+    """Return a file's text, and whether it is UTF-16. Invalid bytes, which a PEM comment may have, become U+FFFD."""
     with open(path, "rb") as file:
         content = file.read(limit + 1)
     if len(content) > limit:
         size = f"{limit >> 20} MiB" if limit >= 1 << 20 else f"{limit >> 10} KiB"
         raise ValueError(f"{path} is larger than the limit of {size}")
-    return content.decode("utf-8-sig", "replace")
+    is_utf16 = allow_utf16 and content.startswith((b"\xff\xfe", b"\xfe\xff"))
+    return content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace"), is_utf16
 
 
-def check_pem(path: str, kind: str) -> None:
-    """Raise ValueError unless a file has a PEM block of a kind. The errors of OpenSSL name neither file nor cause."""
-    text = _read_text(path, _MAX_PEM_FILE)
+def check_pem(path: str, kind: str, *, allow_utf16: bool = False) -> str | None:
+    """Raise ValueError unless a file has a PEM block of a kind. The errors of OpenSSL name neither file nor cause.
+
+    Return the ASCII characters of a file in UTF-16, which OpenSSL cannot read, and None for any other file.
+    """
+    text, is_utf16 = _read_text(path, _MAX_PEM_FILE, allow_utf16)
     if not re.search(_PEM_BLOCKS[kind], text):
         cause = f"{_NOT_UTF8}, in PEM format" if "\0" in text else f"has no {kind} in PEM format"
         raise ValueError(f"{path} {cause}")
+    return text.encode("ascii", "ignore").decode() if is_utf16 else None
 
 
 def parse_token(text: str) -> str:
@@ -69,7 +74,7 @@ class TokenFile:
         return self._last
 
     def _read(self) -> str:
-        text = _read_text(self._path, _MAX_TOKEN_FILE)
+        text, _ = _read_text(self._path, _MAX_TOKEN_FILE, allow_utf16=True)
         try:
             token = parse_token(text)
         except ValueError as e:

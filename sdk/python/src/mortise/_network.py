@@ -69,12 +69,11 @@ class TLSFiles:
         version, cached = [(s.st_ino, s.st_ctime_ns, s.st_size) for s in stats], self._cached
         if not cached or cached[0] != version:
             # OpenSSL reads the files again, because ssl takes a private key only as a path. It skips byte order marks.
-            for path in filter(None, (c.ca_file, c.cert_file)):
-                _input.check_pem(path, _input.CERTIFICATE)
+            cadata = _input.check_pem(c.ca_file, _input.CERTIFICATE, allow_utf16=True) if c.ca_file else None
+            context = ssl.create_default_context(cafile=None if cadata else c.ca_file or None, cadata=cadata)
             if c.cert_file:
+                _input.check_pem(c.cert_file, _input.CERTIFICATE)
                 _input.check_pem(c.key_file or c.cert_file, _input.PRIVATE_KEY)
-            context = ssl.create_default_context(cafile=c.ca_file or None)
-            if c.cert_file:
                 context.load_cert_chain(c.cert_file, c.key_file or None)
             self._cached = cached = version, context
         return cached[1]

@@ -1,7 +1,8 @@
 package io.github.mortiselock;
 
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
-import static java.nio.charset.StandardCharsets.UTF_16;
+import static java.nio.charset.StandardCharsets.UTF_16BE;
+import static java.nio.charset.StandardCharsets.UTF_16LE;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -88,7 +89,7 @@ class InputTest {
     @Test
     void tokenIsRefusedWithTheCause() throws Exception {
         assertTokenRefused(save(" \n", UTF_8), ": the token is empty");
-        assertTokenRefused(save("secret", UTF_16), ": the token " + NOT_UTF8);
+        assertTokenRefused(save("secret", UTF_16LE), ": the token " + NOT_UTF8);
         assertTokenRefused(save("secreté", ISO_8859_1), ": the token " + NOT_UTF8);
         assertTokenRefused(save("\"secret\"\n", UTF_8), ": the token is in quotes");
         assertTokenRefused(save("bearer secret", UTF_8), ": the token starts with \"Bearer\"");
@@ -123,9 +124,21 @@ class InputTest {
     }
 
     @Test
+    void tokenAndPemMayBeUtf16WithAByteOrderMark() throws Exception {
+        for (Charset charset : List.of(UTF_16LE, UTF_16BE)) {
+            assertLocks(withoutCertificate().tokenFile(save("\ufeff" + TOKEN + "\r\n", charset)));
+            Map<String, String> files = new HashMap<>();
+            for (String variable : PEM_VARIABLES) {
+                files.put(variable, save("\ufeff# café\r\n" + pem(variable), charset).toString());
+            }
+            assertLocks(fromEnv(files));
+        }
+    }
+
+    @Test
     void pemIsRefusedWithTheCause() throws Exception {
         for (String variable : PEM_VARIABLES) {
-            assertPemRefused(variable, save(pem(variable), UTF_16), NOT_UTF8);
+            assertPemRefused(variable, save(pem(variable), UTF_16LE), NOT_UTF8);
             assertPemRefused(variable, save("", UTF_8), "has no ");
             Path large = save(pem(variable) + "\n".repeat(1 << 20), UTF_8);
             assertPemRefused(variable, large, "is larger than the limit of 1 MiB");

@@ -1,5 +1,6 @@
 package io.github.mortiselock.http;
 
+import static java.nio.charset.StandardCharsets.UTF_16;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
@@ -18,8 +19,8 @@ final class TextFile {
     private TextFile() {}
 
     /**
-     * Returns the text of a file. Invalid bytes become U+FFFD, because a PEM comment may have them. The JDK keeps a
-     * byte order mark as U+FEFF, which the parsers ignore.
+     * Returns the text of a file. Invalid bytes become U+FFFD, because a PEM comment may have them. A byte order mark
+     * of UTF-16 starts with FE or FF, which UTF-8 never has. A mark of UTF-8 remains, and the parsers ignore it.
      */
     static String read(Path file, int limit) throws IOException {
         try (InputStream in = Files.newInputStream(file)) {
@@ -28,7 +29,7 @@ final class TextFile {
                 String size = limit >= 1 << 20 ? (limit >> 20) + " MiB" : (limit >> 10) + " KiB";
                 throw new IOException(file + " is larger than the limit of " + size);
             }
-            return new String(content, UTF_8);
+            return new String(content, content.length > 0 && (content[0] & 0xFF) >= 0xFE ? UTF_16 : UTF_8);
         } catch (NoSuchFileException e) { // the message of these exceptions is only the path
             throw new IOException(file + " does not exist", e);
         } catch (AccessDeniedException e) {
