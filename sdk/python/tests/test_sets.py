@@ -395,6 +395,23 @@ def test_failing_function_runs_again_with_its_grant(a, name, caplog):
     assert "internal error" not in caplog.messages
 
 
+def test_worker_below_its_quota_leaves_after_slow_failures(a, b, name):
+    runs, slow = [0, 0, 0], threading.Event()
+
+    def work(partition, grant):
+        runs[partition] += 1
+        if partition == 1 and runs[1] == 4:  # a running function still counts as failing
+            slow.set()
+            return grant.wait(30)
+        if partition == 2:
+            slow.wait(30)
+        raise KeyError(partition)
+
+    with b.lock(f"{name}/0"), mock.patch.object(_share, "_MIN_RETRY_PAUSE", 0.01):
+        pytest.raises(KeyError, a.share, name, 3, work).match("2")
+    assert runs == [0, 4, 6]
+
+
 @with_client
 async def test_cancellation_of_an_awaited_task_is_a_failure(a, b, name):
     futures = [asyncio.Future(), asyncio.Future()]

@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Client, Grant, Grants } from "mortise-lock";
 import { DevServer } from "mortise-lock/testing";
-import { internal } from "./simulation.js";
+import { internal, simulatedTest } from "./simulation.js";
 
 const { turnOf } = internal("./sets.js");
 const { quotaOf } = internal("./share.js");
@@ -33,6 +33,30 @@ test("the name of a turn loses whole characters of a long first name", () => {
 test("quotas add up, and favour older members", () => {
   const tokens = [30, 10, 40, 20];
   assert.deepEqual([10, 20, 30, 40, 50].map((own) => quotaOf(14, tokens, own)), [4, 4, 3, 3, 0]);
+});
+
+simulatedTest("a worker below its quota leaves after failures at different times", async (s) => {
+  const [failure, partitions] = [new RangeError(), 50];
+  const holders = [{ holder: "", token: 1, mode: "counted", permits: 1, held_for_ms: 0 }];
+  const responses: Record<string, (body: any) => object | false> = {
+    OpenSession: () => ({ session_id: "s" }),
+    Acquire: () => ({ granted: true, token: 1, lease_for_ms: 600_000, tag: "t" }),
+    KeepAlive: () => ({ lease_for_ms: 600_000, renewed_tags: ["t"] }),
+    Describe: ({ wait_ms }) => !wait_ms && { holders, waiters: 0, limit: partitions, delayed_ms: 0, version: "v" },
+    // Another client holds partition 0.
+    FindFree: ({ names }) => names.length > 1 && { free: names.filter((name: string) => name !== "g/0") },
+    Release: () => ({ released: true }),
+  };
+  s.serve = ({ method, body, respond }) => {
+    const response = responses[method](body);
+    if (response) respond(response);
+  };
+  s.start(1, { ttlMs: 600_000, logger: { debug() {}, info() {}, warn() {} } });
+  const work = (partition: number) => new Promise((_, reject) => setTimeout(() => reject(failure), partition * 1000));
+  let outcome: unknown;
+  s.client.share("g", partitions, work).catch((e) => (outcome = e));
+  await s.runUntil(600_000, () => outcome);
+  assert.equal(outcome, failure);
 });
 
 test("sets", { timeout: 180_000 }, async (t) => {

@@ -18,6 +18,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicIntegerArray;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
@@ -169,6 +170,24 @@ class SetsTest extends ServerTest {
         assertEquals("WORK_FAILED", error.reason());
         assertEquals(failure, error.getCause());
         assertEquals(List.of(), inUse("broken/"));
+    }
+
+    @Test
+    void workerLeavesAfterFailuresAtDifferentTimes() throws Exception {
+        AtomicIntegerArray runs = new AtomicIntegerArray(2);
+        CountDownLatch slow = new CountDownLatch(1);
+        Share share = client.share("slow", 2, (partition, grant) -> {
+            int run = runs.incrementAndGet(partition);
+            if (partition == 0 && run == 4) { // work that is running still counts as failing
+                slow.countDown();
+                Thread.sleep(MINUTE);
+            } else if (partition == 1 && run == 3) {
+                slow.await();
+            }
+            throw new IllegalStateException("the work has failed");
+        });
+        assertEquals("WORK_FAILED", assertThrows(MortiseException.class, share::await).reason());
+        assertEquals(List.of(4, 3), List.of(runs.get(0), runs.get(1)));
     }
 
     @Test
