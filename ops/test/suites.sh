@@ -2,6 +2,9 @@
 # Usage: suites.sh SUITE | suites.sh list qualify|search|exclusive
 # Runs one suite, and prints the events of `go test -json`. Run it through make, which builds what the suite needs, as in
 # `make test-suite SUITE=chaos`. With CI=true, a skipped test is an error.
+#
+# A test's directory decides its suite. The flag -short selects the directory's sample (see package sample), and
+# -omit-sample selects the other tests. This script names only the tests that need flags or a suite of their own.
 set -euo pipefail
 
 module=github.com/mortise-lock/mortise
@@ -15,9 +18,8 @@ export RAPID_SEED=1 # property tests would draw a random seed
 list() {
 	case $1 in
 	qualify)
-		echo fleet lint drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
-			unit-race unit sdks smoke clients-overload clients links regions-survival adapters mysql \
-			stores upgrade programs chaos power-loss real-mutants browser wan modules
+		echo fleet lint drills unit-race unit sdks smoke clients-overload clients links regions-survival mysql \
+			power-loss real-mutants $(directory_suites)
 		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale platforms
 		;;
 	search)
@@ -29,43 +31,10 @@ list() {
 	esac
 }
 
-# The end-to-end tests of the gate. They must pass on a busy machine, so none may depend on a short TTL or a latency.
+# The only test of `make test` that starts real processes.
 first_e2e=TestLeaderKilledUnderLoad
-smoke_e2e=(
-	TestEverythingKilledAndRestarted
-	TestMigrationsKeepHoldsAndQueues
-	TestRecoverFromQuorumLoss
-	TestBaselineDataDirectory
-	TestRepeatedRequests
-	TestClientCost
-	TestReadme
-	TestEveryScriptIsRun
-)
-# The mutants of the gate, which show that the simulator's checks can fail.
-smoke_mutants=(
-	TestMutants/acquire-not-deduplicated
-	TestMutants/orphan-not-cancelled
-	TestMutants/release-sent-before-grant-ends
-	TestMutants/renewal-backdated
-	TestMutants/wait-overtaken
-)
-# The simulated failures of the gate: of a shard, of hosts, and total, partial and recurring failures of a leader.
-smoke_scenarios=(
-	TestDeadShardDoesNotDisplaceRenewals
-	TestDeadShardDoesNotBlockOthers
-	TestHostsReplacedWithoutAdmin
-	TestAbsentNodeReturns
-	TestSingleFailure
-	TestPacketLoss
-	TestPausingLeaderWithRecoveredFollower
-	TestRecurringPausesDoNotPreventExpiry
-)
-sdk_tests=(TestSDKs TestPackages TestRedisOutage TestRedisRepeatedRelease)
-short_fleet=(
-	TestFleetThreeNodes TestFleetFiveNodes TestFleetOverload TestFleetSaturated TestFleetFastFlood TestFleetStall
-	TestFleetNewcomers TestFleetPacked TestFleetSpreading TestFleetOnlyLeaderFails
-)
-short_drills=(TestSlowIncidentDeadNode TestSlowIncidentFullDisk TestSlowIncidentLinks TestSlowIncidentProcesses)
+# These tests of conformance flood their servers. With a suite of their own, an inconclusive run repeats only them.
+overload_tests='TestOverload TestBursts TestManyWaits'
 # This test takes over a minute with the race detector. A few rounds suffice to overlap writes with compactions, so only
 # those use the detector.
 growth_test=TestTruncationBoundsGrowth
@@ -93,23 +62,17 @@ suite() {
 	lint) system_test lint ;;
 	sdks)
 		race_test -tags system ./ops/test/fence
-		named_tests "${sdk_tests[*]}"
-		named_tests TestJava -short
+		system_test 'conformance adapters' -short
 		;;
 	sim-smoke)
-		# This checks P11. The suite scale searches for the sustainable rate, and overloads for longer.
-		named_tests "TestScaleOverload TestScaleSaturation" -args -duration 12s -sustainable 4000
-		named_tests "${smoke_scenarios[*]}"
-		named_tests "${smoke_mutants[*]}" -args -seeds 50
+		# The flags shorten the check of P11. The suite scale searches for the sustainable rate, and overloads for longer.
+		system_test sim -short -args -duration 12s -sustainable 4000
+		system_test mutants -short -args -seeds 50
 		;;
-	smoke)
-		named_tests TestPowerLoss
-		named_tests TestRecordedData
-		named_tests "${smoke_e2e[*]}" -parallel 2
-		;;
+	smoke) system_test "$(smoke_directories)" -short -parallel 2 ;;
 
 	# The suites that `make qualify` adds at idle priority.
-	scenarios) system_test sim -skip "^TestScale|$(pattern TestSeeds TestRegressionSeeds "${smoke_scenarios[@]}")" ;;
+	scenarios) system_test sim -skip "^TestScale|$(pattern TestSeeds TestRegressionSeeds)" -args -omit-sample ;;
 	scale)
 		system_test sim -run '^TestScale'
 		unit_test -run "$(pattern TestListingCost)" ./shard -args -long
@@ -128,30 +91,25 @@ suite() {
 
 	# The suites that `make qualify` adds on real time.
 	e2e-long) system_test e2e/... -skip '^TestFleet|^TestSlowIncident|^TestUnattendedReplacement$' -args -long ;;
-	e2e-*) system_test "e2e/${1#e2e-}" -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")" ;;
-	fleet) named_tests "${short_fleet[*]}" -short ;;
-	drills) named_tests "${short_drills[*]}" ;;
+	e2e-*) system_test "e2e/${1#e2e-}" -skip '^TestFleet|^TestSlowIncident' -args -omit-sample ;;
+	fleet) system_test e2e/fleet -short ;;
+	drills) system_test e2e/incidents -short ;;
 	clients)
-		system_test conformance -skip "^TestFleet|$(pattern TestFeatures TestSurvival TestOverload TestBursts \
-			TestManyWaits TestLinks "${sdk_tests[@]}")"
+		system_test conformance -skip "^TestFleet|$(pattern TestFeatures TestSurvival TestLinks "$overload_tests")" \
+			-args -omit-sample
 		;;
-	clients-overload) named_tests "TestOverload TestBursts TestManyWaits" ;;
+	clients-overload) named_tests "$overload_tests" ;;
 	links) named_tests TestLinks ;;
 	regions-survival) named_tests TestSurvival ;;
-	power-loss) system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2 ;;
+	power-loss) system_test crash -parallel 2 -args -omit-sample ;;
 	real-mutants) named_tests "TestMutantsOfRealNodes TestEarlyAckOnRealLogStore" ;;
 	chaos) system_test chaos -args -tls ;;
-	upgrade) system_test upgrade -skip "$(pattern TestRecordedData)" ;;
+	upgrade) system_test upgrade -args -omit-sample ;;
 	adapters) system_test adapters -skip "$(pattern TestJavaFence)" ;; # TestJava includes those tests
-	browser | programs | stores | wan) system_test "$1" ;;
 	mysql) # the other suites test this dialect against MariaDB
 		system_test fence -args -mysql -fence-rows 1000000
 		named_tests TestJavaFence -args -mysql -fence-rows 1000000
 		named_tests TestSDKs/fences -args -mysql -fence-rows 1000000
-		;;
-	modules)
-		system_test modules
-		system_test machine
 		;;
 
 	# The suites of `make search`, with e2e-long above.
@@ -176,14 +134,33 @@ suite() {
 		;;
 	unattended) named_tests TestUnattendedReplacement -args -long ;;
 	packet-loss) named_tests TestLossyHomeRegion -parallel 5 -args -loss.runs 10 ;;
+
 	*)
-		fail "unknown suite '$1'; the suites are: $(list qualify | xargs) $(list search | xargs)"
+		if grep -qxF -e "$1" <<<"$(directory_suites)"; then
+			system_test "$1"
+		else
+			fail "unknown suite '$1'; the suites are: $(list qualify | xargs) $(list search | xargs)"
+		fi
 		;;
 	esac
 }
 
-e2e_packages() {
-	grep -l '^func Test' ops/test/e2e/*/*_test.go | cut -d / -f 4 | uniq
+# directories_with PATTERN prints the directories below ops/test in which a test file has a matching line.
+directories_with() {
+	grep -l "$1" ops/test/*/*_test.go ops/test/e2e/*/*_test.go | sed -e 's,^ops/test/,,' -e 's,/[^/]*$,,' | uniq
+}
+
+# directory_suites prints a suite for each directory of system tests, such as chaos or e2e-api, so that `make qualify`
+# runs a new directory. The exceptions have suites with other names or at idle priority, or targets in the Makefile.
+directory_suites() {
+	directories_with '^//go:build.* system' | tr / - |
+		grep -vxE 'conformance|crash|fence|lint|model|mutants|placementsim|sim|deploy|kube|release|replay'
+}
+
+# smoke_directories prints the directories with a sample, except those whose samples belong to the suites sdks,
+# sim-smoke, fleet and drills.
+smoke_directories() {
+	directories_with 'sample\.Add(' | grep -vxE 'conformance|adapters|sim|mutants|e2e/fleet|e2e/incidents'
 }
 
 # tested_packages prints each package that has tests without the tag system, followed by its imports. The pattern ./...
@@ -228,9 +205,11 @@ race_test() {
 # others. The timeout only ends a test that hangs: at idle priority, a suite can wait long for the CPU.
 system_flags=(-tags system -count=1 -p 1 -timeout 3h)
 
-# system_test DIRECTORY FLAG... tests a package of ops/test.
+# system_test 'DIRECTORY...' FLAG... tests packages of ops/test.
 system_test() {
-	go_test "${system_flags[@]}" "./ops/test/$1" "${@:2}"
+	local directory packages=()
+	for directory in $1; do packages+=("./ops/test/$directory"); done
+	go_test "${system_flags[@]}" "${packages[@]}" "${@:2}"
 }
 
 # named_tests 'NAME...' FLAG... runs only the named tests of the packages below ops/test. Each of them must exist.

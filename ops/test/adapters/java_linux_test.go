@@ -26,6 +26,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/ops/test/sqltest"
 )
 
@@ -168,6 +169,8 @@ func sec1Key(t *testing.T, c *cluster.Cluster) string {
 	}
 	return write(t, c.Dir, "sec1.pem", string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})))
 }
+
+var _ = sample.Add(TestJava)
 
 // TestJava runs the JUnit tests with a plaintext node, a node with TLS and an access policy, and three databases. The
 // flag -short omits the adapters, because ShedLock's provider tests have time limits that a busy machine can miss.

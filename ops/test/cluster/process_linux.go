@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
 
 // Binary is the path of the mortise binary under test. Main sets it.
@@ -21,6 +23,7 @@ var Binary string
 
 // Main runs the tests against the binary that $MORTISE_BIN names. If the variable is empty, it builds one first.
 func Main(m *testing.M) {
+	sample.Select()
 	if Binary = os.Getenv("MORTISE_BIN"); Binary == "" {
 		dir, err := os.MkdirTemp("", "mortise-bin-")
 		if err != nil {

@@ -8,9 +8,12 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/proto/fast"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
+
+var _ = sample.Add(TestRedisRepeatedRelease, TestRedisOutage)
 
 // The second attempt of each release finds no key. That is a loss unless the first attempt may have been executed.
 func TestRedisRepeatedRelease(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/ops/test/sqltest"
 )
 
@@ -96,6 +97,8 @@ func (s shell) checkGuide(program, sql []string) {
 	query("paid=0", "SELECT 'paid=' || paid FROM invoice")
 }
 
+var _ = sample.Add(TestSDKs)
+
 // TestSDKs runs the tests and guides of the Python and TypeScript SDKs against a node with TLS and an access policy.
 func TestSDKs(t *testing.T) {
 	install(t, python, typescript)
@@ -167,6 +170,8 @@ func TestSDKs(t *testing.T) {
 		s.run("1 passed", "node", "node_modules/jest/bin/jest.js", "--no-cache", "--testMatch", "**/commonjs.cjs")
 	})
 }
+
+var _ = sample.Add(TestPackages)
 
 // TestPackages runs the linters of the Python and TypeScript SDKs, and checks the licences of what users install.
 func TestPackages(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -19,6 +20,13 @@ var (
 	clones = flag.Int("clones", 25, "number of crashes in TestPowerLoss")
 	seed   = flag.Uint64("seed", 1, "seed that selects the surviving data; 0: random")
 )
+
+func TestMain(m *testing.M) {
+	sample.Select()
+	m.Run()
+}
+
+var _ = sample.Add(TestPowerLoss)
 
 // TestPowerLoss cuts the power of all nodes at once. Every acknowledged hold, queue position and fencing token
 // must survive and no lock may be granted twice, whichever node is elected leader afterwards.

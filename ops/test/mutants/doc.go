@@ -19,6 +19,7 @@
 // A line "faults: TEXT" restricts the search to seeds that inject a fault with TEXT in its name, or that run with the
 // reduced limits named TEXT (the simulator's flag -with). A line "test: PACKAGE NAME" runs the named test instead of
 // seeds. It is meant for a bug that timeouts or a second safeguard hide in nearly all random runs.
+// With -short, as in the gate, only the mutants with the line "short: true" run.
 //
 // All mutants are compiled together with `go test -overlay`, so the source tree is never modified, and a replacement
 // must behave like the original while MUTANT is false.

@@ -15,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
 
 const (
@@ -27,6 +29,11 @@ var (
 	recordFlag = flag.Bool("record", false, "write the seed that a search finds into the mutant's file")
 )
 
+func TestMain(m *testing.M) {
+	sample.Select()
+	m.Run()
+}
+
 type hunk struct{ file, old, new string }
 
 type mutant struct {
@@ -35,7 +42,9 @@ type mutant struct {
 	seed string
 	// testPackage and test name the directed test that must detect the mutant, if random seeds need not.
 	testPackage, test string
-	hunks             []*hunk
+	// short is true if the mutant also runs with -short.
+	short bool
+	hunks []*hunk
 }
 
 func check(t *testing.T, err error) {
@@ -55,6 +64,8 @@ func parse(t *testing.T, file string) mutant {
 			m.faults = strings.TrimSpace(value)
 		case "seed:":
 			m.seed = strings.TrimSpace(value)
+		case "short:":
+			m.short = strings.TrimSpace(value) == "true"
 		case "test:":
 			m.testPackage, m.test, _ = strings.Cut(strings.TrimSpace(value), " ")
 		case "@":
@@ -233,6 +244,8 @@ func load(t *testing.T) ([]mutant, *builder) {
 	return mutants, b
 }
 
+var _ = sample.Add(TestMutants)
+
 // TestMutants runs the mutants whose results do not depend on real time.
 func TestMutants(t *testing.T) { runMutants(t, false) }
 
@@ -242,7 +255,7 @@ func TestMutantsOfRealNodes(t *testing.T) { runMutants(t, true) }
 func runMutants(t *testing.T, realNodes bool) {
 	mutants, b := load(t)
 	for _, m := range mutants {
-		if (m.testPackage == "./node/host") != realNodes {
+		if (m.testPackage == "./node/host") != realNodes || testing.Short() && !m.short {
 			continue
 		}
 		t.Run(m.name, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -48,6 +49,8 @@ func namesIn(w *World, id shard.ID, n int) (names []string) {
 	return names
 }
 
+var _ = sample.Add(TestDeadShardDoesNotDisplaceRenewals)
+
 // Whatever an application does in a dead shard, the renewals of its other lock still get past a silent gateway.
 func TestDeadShardDoesNotDisplaceRenewals(t *testing.T) {
 	const clients = 48
@@ -83,6 +86,8 @@ func TestDeadShardDoesNotDisplaceRenewals(t *testing.T) {
 		}
 	}
 }
+
+var _ = sample.Add(TestDeadShardDoesNotBlockOthers)
 
 // However many calls a client makes in a dead shard, its calls to another shard wait for at most hedge_delay.
 func TestDeadShardDoesNotBlockOthers(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
 
 // expectProtected fails the test if any of the holds is not in use, or if a check has stopped the world.
@@ -34,6 +36,8 @@ func renewedHolds(w *World, clients int) (held []*Grant) {
 	w.Run(defaultTTL / 2)
 	return held
 }
+
+var _ = sample.Add(TestSingleFailure)
 
 // TestSingleFailure checks P12 for the failures that reset no connection, so that only time reveals them.
 // It meets every phase of a renewal with each failure, including that of a zone with four of a client's gateways.

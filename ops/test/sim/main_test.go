@@ -5,12 +5,15 @@ import (
 	"runtime/debug"
 	"testing"
 	"testing/cryptotest"
+
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
 
 // TestMain makes garbage collection less frequent, because runs allocate heavily but have a live heap of a
 // few megabytes.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(800)
+	sample.Select()
 	os.Exit(m.Run())
 }
 

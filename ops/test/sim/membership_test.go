@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -57,6 +58,8 @@ func holdInEachShard(t *testing.T, w *World) (finish func()) {
 		end(t, w)
 	}
 }
+
+var _ = sample.Add(TestHostsReplacedWithoutAdmin)
 
 // TestHostsReplacedWithoutAdmin crashes the node of the placement driver every 45 s, with default settings.
 func TestHostsReplacedWithoutAdmin(t *testing.T) {
@@ -113,6 +116,8 @@ func TestLostNodesStayMembers(t *testing.T) {
 		})
 	}
 }
+
+var _ = sample.Add(TestAbsentNodeReturns)
 
 // TestAbsentNodeReturns keeps a node away for longer than ReplaceAfter. It must stay a member until a spare has taken
 // over its replicas. After its return, it must be able to replace another node.

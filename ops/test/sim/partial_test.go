@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -36,6 +37,8 @@ func spanningShard(t *testing.T, seed uint64, nodes, home int, rtt Time) (*World
 	t.Fatalf("the pin has not taken effect: %s; %v", w.clusterStatus(), w.problems)
 	return nil, 0
 }
+
+var _ = sample.Add(TestRecurringPausesDoNotPreventExpiry)
 
 // TestRecurringPausesDoNotPreventExpiry pauses the home node of a pin twice in every period. The period is shorter than
 // the TTL of a dead holder, and long enough for the leadership to return.
@@ -76,6 +79,8 @@ type lossCase struct {
 	percent   int
 	direction string // "out", "in" or "both"
 }
+
+var _ = sample.Add(TestPacketLoss)
 
 // TestPacketLoss checks that a partial failure is never worse than a total one. The clients on the side of the healthy
 // quorum keep their holds if the leader is cut off, so they must also keep them if it loses only some packets.
@@ -160,6 +165,8 @@ func (c lossCase) check(t *testing.T, seed uint64) {
 	}
 	t.Logf("leader replaced: %s; %d further terms", replaced, max(w.term(id), term)-term)
 }
+
+var _ = sample.Add(TestPausingLeaderWithRecoveredFollower)
 
 // TestPausingLeaderWithRecoveredFollower lets a leader run only for moments, in which its heartbeats can prevent an
 // election. One follower has recovered from a failure of its own, so it would rather not lead yet.

@@ -6,7 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
+
+var _ = sample.Add(TestScaleSaturation)
 
 // Callers that saturate a cluster wait their turn, however they are divided among sessions. That holds while
 // a turn takes less than a second, after which gateways shed acquires; -cpu-cost 16 shows the tail beyond that limit.

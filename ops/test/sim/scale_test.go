@@ -11,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -29,6 +30,8 @@ func scaleScenario(t *testing.T, c Config) *World {
 	c.Seed, c.Embedded, c.NoHistory = *scaleSeedFlag, true, true
 	return scenario(t, c)
 }
+
+var _ = sample.Add(TestScaleOverload)
 
 // TestScaleOverload offers three times the sustainable rate while 1,200 sessions hold 60,000 locks. No hold may be
 // lost, goodput must stay above 70% of its peak, memory must level off, and no leader may change unplanned.

@@ -21,6 +21,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/placement"
 )
 
@@ -34,6 +35,8 @@ const (
 )
 
 func archiveOf(version int) string { return fmt.Sprintf("testdata/data-%d.zip", version) }
+
+var _ = sample.Add(TestRecordedData)
 
 // TestRecordedData starts this build on the directories of a killed cluster of each cluster version.
 func TestRecordedData(t *testing.T) {

@@ -12,11 +12,14 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // footprint is what a process uses, or its growth per connection or per call. liveBytes includes the stacks.
 type footprint struct{ goroutines, liveBytes, allocations, allocatedBytes float64 }
+
+var _ = sample.Add(TestClientCost)
 
 // TestClientCost bounds what a connection and a call cost a gateway and the Go SDK, through real gRPC. As in a fleet,
 // each connection has one call at a time, so that no batch hides the cost. The gateway has its own process, and the

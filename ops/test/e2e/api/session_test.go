@@ -14,6 +14,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -205,6 +206,8 @@ func TestEndedSessions(t *testing.T) {
 		grantHTTP(t, c.Servers[2].HTTP, e2e.Object{"session_id": idle, "name": "roaming/idle"})
 	})
 }
+
+var _ = sample.Add(TestRepeatedRequests)
 
 // TestRepeatedRequests checks deduplication by request ID. A retry returns the original grant, is rejected if
 // its parameters differ, and never acquires the lock again after the hold has ended.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -46,6 +47,8 @@ func snapshotHasLocks(t *testing.T, dir fs.FS) bool {
 	}
 	return len(files) > 0
 }
+
+var _ = sample.Add(TestBaselineDataDirectory)
 
 // TestBaselineDataDirectory starts this build on the data directory of a single node of version 0.1.0, which was killed
 // while it had a setting and locks. The archive's comment is the fencing token of baselineHeld. The holds outlive any

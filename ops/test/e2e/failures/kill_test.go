@@ -12,6 +12,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -21,6 +22,8 @@ const (
 	maxFailoverP50 = 1500 * time.Millisecond
 	maxFailover    = 3 * time.Second
 )
+
+var _ = sample.Add(TestLeaderKilledUnderLoad)
 
 // TestLeaderKilledUnderLoad kills the node that leads most shards while 200
 // clients acquire and release: none of them sees an error.

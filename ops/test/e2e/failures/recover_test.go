@@ -11,9 +11,12 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/placement"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
+
+var _ = sample.Add(TestRecoverFromQuorumLoss)
 
 // TestRecoverFromQuorumLoss kills two of three nodes and recovers all shards, including the meta shard, from the
 // third. Holds and waits must survive, and new fencing tokens must exceed all old ones. The two nodes then

@@ -14,6 +14,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -23,6 +24,8 @@ type queued struct {
 	grant   *mortise.Grant
 	waiters [2]chan *mortise.Grant
 }
+
+var _ = sample.Add(TestEverythingKilledAndRestarted)
 
 // TestEverythingKilledAndRestarted kills and restarts all nodes under load. Every acknowledged hold, fencing
 // token and queue position must survive, and no lock may be granted twice.

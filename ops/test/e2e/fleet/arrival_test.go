@@ -13,6 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
 
 // sessionsPerCore is the servers' default limit. Tests set it, because they limit a node's CPU only after its start.
@@ -71,6 +72,8 @@ func TestFleetReconnectAtOnce(t *testing.T) {
 	f.checkGatewayRestart(t, gateway, fleetDuration(time.Minute))
 }
 
+var _ = sample.Add(TestFleetStall)
+
 // TestFleetStall stops nodes that have as many sessions as docs/operate/sizing.md recommends for their CPU. The clients
 // of a stopped node hedge their renewals at other gateways, so the nodes need a reserve for TLS handshakes. No lock may
 // be lost. Each case has its own clients, because they stay at those gateways.
@@ -120,6 +123,8 @@ func (f *fleetCluster) checkStall(t *testing.T, duration time.Duration, nodes ..
 	}
 	f.checkRecovered(t, 50)
 }
+
+var _ = sample.Add(TestFleetNewcomers)
 
 // TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. They have the session limit
 // that docs/operate/sizing.md recommends. The newcomers may wait or be rejected, but no client may lose a lock (P11).

@@ -2,7 +2,7 @@
 //
 // The scenarios, whose names begin with TestFleet, run the load of `mortise bench fleet` against local clusters. They
 // check P11 and P12, and need the whole machine. The suite fleet-long runs all of them in about an hour. The suite
-// fleet runs some with -short, which limits the length of each load and the number of locks.
+// fleet runs the sample with -short, which also limits the length of each load and the number of locks.
 //
 // # Criteria
 //

@@ -17,6 +17,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
@@ -34,6 +35,8 @@ func TestFleetMix(t *testing.T) {
 	f.checkStableLeaders(t)
 }
 
+var _ = sample.Add(TestFleetSaturated)
+
 // TestFleetSaturated offers the whole mix on any machine, which is about twice what two cores complete. 1,200 clients
 // must keep 500 locks each, and no leader may change unplanned.
 func TestFleetSaturated(t *testing.T) {
@@ -46,6 +49,8 @@ func TestFleetSaturated(t *testing.T) {
 	f.checkNoLoss(t, r)
 	f.checkStableLeaders(t)
 }
+
+var _ = sample.Add(TestFleetFastFlood)
 
 // TestFleetFastFlood offers 16 times the fast rate of the mix while 60,000 strict locks are held. No leader may
 // change unplanned, and both tiers must recover.

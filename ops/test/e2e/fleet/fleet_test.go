@@ -17,8 +17,11 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
+
+var _ = sample.Add(TestFleetThreeNodes)
 
 // TestFleetThreeNodes runs the workload of loadgen.Fleet on default settings. The long-lived locks are acquired
 // once for all subtests. Idle and ClientKilled allow no unplanned leader change, and the locks of the killed client
@@ -107,6 +110,8 @@ func lockAll(
 	return took
 }
 
+var _ = sample.Add(TestFleetFiveNodes)
+
 // TestFleetFiveNodes injects faults during which no lock may be lost. The long-lived locks are acquired once
 // for all subtests.
 func TestFleetFiveNodes(t *testing.T) {
@@ -145,6 +150,8 @@ func TestFleetHTTP(t *testing.T) {
 	f.fill(t, cfg)
 	f.checkNodeRestart(t, scaled(t, *fleetHTTPRateFlag), fleetDuration(5*time.Minute))
 }
+
+var _ = sample.Add(TestFleetOverload)
 
 // TestFleetOverload offers three times the sustainable rate while 60,000 locks are held. The sustainable rate is the
 // highest at which rejections and pairs that miss a deadline of 2 s stay below 1%. Memory must level off, no leader may

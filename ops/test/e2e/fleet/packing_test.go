@@ -14,6 +14,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/netns"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	"github.com/mortise-lock/mortise/placement/load"
 )
@@ -45,6 +46,8 @@ func (f *fleetCluster) explainLeaders(t *testing.T) string {
 	out, errs, _ := cluster.CLI(t, f.ClientEnv(cluster.Admin), "shard", "balance", "plan")
 	return out + errs
 }
+
+var _ = sample.Add(TestFleetPacked)
 
 // TestFleetPacked requires one node to lead all lock shards under a load that it can lead, also after a rolling
 // restart.
@@ -78,6 +81,8 @@ func TestFleetPacked(t *testing.T) {
 	}))
 }
 
+var _ = sample.Add(TestFleetSpreading)
+
 // TestFleetSpreading saturates the only leading node, whose CPU is limited like that of all nodes. The leaders must
 // spread within two minutes, and then stay.
 func TestFleetSpreading(t *testing.T) {
@@ -104,6 +109,8 @@ func TestFleetSpreading(t *testing.T) {
 		t.Errorf("%d further changes of leaders under the same load, from %v to %v", n, spread, f.lockLeaders())
 	}
 }
+
+var _ = sample.Add(TestFleetOnlyLeaderFails)
 
 // TestFleetOnlyLeaderFails requires that no fault of the node that leads all shards costs a lock. A third of the
 // clients also use that node's gateway.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -75,6 +76,8 @@ binary=%q
 [ "$1 $2" = "server run" ] && exec setpriv --pdeathsig KILL "$binary" "$@"
 "$binary" "$@" || { status=$?; [ $status = 2 ] && exec "$binary" "$@" --yes; exit $status; }
 `
+
+var _ = sample.Add(TestEveryScriptIsRun)
 
 func TestEveryScriptIsRun(t *testing.T) {
 	var listed []string

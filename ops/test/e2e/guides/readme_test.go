@@ -18,6 +18,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 )
 
 // block is a fenced code block of a Markdown document.
@@ -62,6 +63,8 @@ func findBlocks(t *testing.T, doc string, kinds ...string) []block {
 	}
 	return slices.DeleteFunc(out, func(b block) bool { return !slices.Contains(kinds, b.kind) })
 }
+
+var _ = sample.Add(TestReadme)
 
 // TestReadme runs the examples of the README and the user guides in order, substituting only addresses and paths.
 // The output of a shell block must match the JSON or text block that follows it, except for values that vary between

@@ -23,6 +23,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -152,6 +153,8 @@ func TestSlowIncidentDisksFill(t *testing.T) {
 	d.awaitCleared()
 }
 
+var _ = sample.Add(TestSlowIncidentFullDisk)
+
 // TestSlowIncidentFullDisk leaves 64 MiB on a node's volume. With no space at all, the node would exit.
 func TestSlowIncidentFullDisk(t *testing.T) {
 	t.Parallel()
@@ -231,6 +234,8 @@ func TestSlowIncidentHotName(t *testing.T) {
 		t.Errorf("the holder lost the lock: %v", err)
 	}
 }
+
+var _ = sample.Add(TestSlowIncidentDeadNode)
 
 func TestSlowIncidentDeadNode(t *testing.T) {
 	t.Parallel()

@@ -19,6 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/netns"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 )
 
@@ -106,6 +107,8 @@ func stageNetworkFaults(t *testing.T, c *cluster.Cluster, net *wan.Network, faul
 	}
 }
 
+var _ = sample.Add(TestSlowIncidentLinks)
+
 func TestSlowIncidentLinks(t *testing.T) {
 	t.Parallel()
 	c, net := startOnNetwork(t, slices.Collect(slices.Chunk(cluster.NodeSpecs(3), 1))...)
@@ -176,6 +179,8 @@ func TestSlowIncidentZonesAndRegions(t *testing.T) {
 		}},
 	})
 }
+
+var _ = sample.Add(TestSlowIncidentProcesses)
 
 // TestSlowIncidentProcesses stages the faults of a single server, and applies the advice of each finding.
 func TestSlowIncidentProcesses(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/sample"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -23,6 +24,8 @@ type queue struct {
 	held *mortise.Grant
 	won  []chan *mortise.Grant // receives each waiter's grant, in queue order
 }
+
+var _ = sample.Add(TestMigrationsKeepHoldsAndQueues)
 
 // TestMigrationsKeepHoldsAndQueues splits a shard, isolates a lock and merges shards through the CLI, and kills
 // the source's leader during a second split. Holds, fencing tokens and queue order must be preserved, later
