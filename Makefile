@@ -32,6 +32,7 @@ TEST_DIST := env MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$(ARCH) go test -tags 
 
 # Defaults that the command line can override.
 DURATION := 0
+UNIT := unit$(if $(filter 1,$(RACE)),-race)
 bench-features: FEATURES := all
 bench-features: INTERFACES := all
 bench-features: SEED := 1
@@ -74,7 +75,7 @@ clean: ## Remove build outputs, cached tools and the results of tests
 .PHONY: test lint lint-files check qualify search test-suite test-system sim
 
 test: build test-tools ## While you work: unit tests, 20 simulated clusters and a real one; RACE=1 adds the race detector
-	$(RUN_SUITE) unit$(if $(filter 1,$(RACE)),-race)
+	$(RUN_SUITE) $(UNIT)
 
 lint: test-tools lint-tools ## Check the code, the protocols, the generated files and the documents
 	$(RUN_SUITE) lint
@@ -82,8 +83,8 @@ lint: test-tools lint-tools ## Check the code, the protocols, the generated file
 lint-files: linters ## Run only the linters and type checkers, on FILES (all), whose paths start at the root
 	go test -tags system -count=1 ./ops/test/lint -run '^TestToolLinters$$' -args -files '$(FILES)'
 
-check: RACE := 1
-check: check-deps test lint test-sdks test-sim-smoke test-smoke ## Before you push: the gate, which CI runs on every change
+check: UNIT := unit-gate
+check: check-deps test test-pure lint test-sdks test-sim-smoke test-smoke ## Before you push: the gate, which CI runs on every change
 
 qualify: build tools $(BIN)/runner ## Run the required tests on one commit, or SUITES; continues after an interruption (needs root)
 	@$(BIN)/runner -suites '$(SUITES)' qualify
@@ -103,7 +104,10 @@ sim: ## Simulate SEEDS (1000) clusters with faults, from seed FIRST (random), in
 	@ops/test/sim/seeds.sh $(ARGS)
 
 # The other suites of the gate have targets so that .ci/run can run two suites at once.
-.PHONY: test-sdks test-sim-smoke test-smoke
+.PHONY: test-pure test-sdks test-sim-smoke test-smoke
+
+test-pure: test-tools
+	$(RUN_SUITE) unit-pure
 
 test-sdks: check-deps build test-tools sdk-tools
 	$(RUN_SUITE) sdks

@@ -38,6 +38,11 @@ overload_tests='TestOverload TestBursts TestManyWaits'
 # This test takes over a minute with the race detector. A few rounds suffice to overlap writes with compactions, so only
 # those use the detector.
 growth_test=TestTruncationBoundsGrowth
+# These unit tests need the most CPU time and do not depend on real time, so the gate runs them at idle priority.
+pure_packages=("$module"/{ops/test/sim,node/worker,gateway/core,shard,sdk/core})
+# Each of these takes a minute or more with the race detector, so only `make qualify` uses the detector for them. The
+# packages that wait longest for timers come first, so that the others run meanwhile.
+slow_packages=("$module"/{node/host,ops/mortise,ops/internal/supervise,node/logstore/disk,placement})
 
 suite() {
 	case $1 in
@@ -49,23 +54,25 @@ suite() {
 	unit-race)
 		unit_test $(unit_packages serial)
 		race_test $(unit_packages concurrent)
-		# The race detector can crash when two threads run the timers of one bubble (golang/go#78156).
-		# On a busy machine, that one thread is too slow for four clusters of node/host at a time.
-		race_test -cpu 1 -parallel 2 -skip "$(pattern $growth_test)" $(unit_packages synctest)
-		race_test -cpu 1 -run "$(pattern $growth_test)" ./node/logstore/disk -args -growth-rounds 4
+		race_synctest $(unit_packages synctest)
 		unit_test -run "$(pattern $growth_test)" ./node/logstore/disk
-		require_run $growth_test
 		named_tests $first_e2e
 		;;
 
-	# The other suites of the gate.
+	# The suites of the gate. The first three include all unit tests, and smoke includes $first_e2e.
+	unit-gate)
+		unit_test "${slow_packages[@]}" $(unit_packages serial | except "${pure_packages[@]}" $module/ops/test/lint)
+		race_test $(unit_packages concurrent | except "${slow_packages[@]}")
+		race_synctest $(unit_packages synctest | except "${slow_packages[@]}")
+		;;
+	unit-pure) unit_test "${pure_packages[@]}" ;;
 	lint) system_test lint ;;
 	sdks)
 		race_test -tags system ./ops/test/fence
 		system_test 'conformance adapters' -short
 		;;
 	sim-smoke)
-		# The flags shorten the check of P11. The suite scale searches for the sustainable rate, and overloads for longer.
+		# The flags shorten the check of P11. The suite scale searches for the sustainable rate, and runs longer.
 		system_test sim -short -args -duration 12s -sustainable 4000
 		system_test mutants -short -args -seeds 50
 		;;
@@ -154,13 +161,18 @@ directories_with() {
 # runs a new directory. The exceptions have suites with other names or at idle priority, or targets in the Makefile.
 directory_suites() {
 	directories_with '^//go:build.* system' | tr / - |
-		grep -vxE 'conformance|crash|fence|lint|model|mutants|placementsim|sim|deploy|kube|release|replay'
+		except conformance crash fence lint model mutants placementsim sim deploy kube release replay
 }
 
 # smoke_directories prints the directories with a sample, except those whose samples belong to the suites sdks,
 # sim-smoke, fleet and drills.
 smoke_directories() {
-	directories_with 'sample\.Add(' | grep -vxE 'conformance|adapters|sim|mutants|e2e/fleet|e2e/incidents'
+	directories_with 'sample\.Add(' | except conformance adapters sim mutants e2e/fleet e2e/incidents
+}
+
+# except LINE... copies its input without these lines.
+except() {
+	grep -vxF "$(printf '%s\n' "$@")"
 }
 
 # tested_packages prints each package that has tests without the tag system, followed by its imports. The pattern ./...
@@ -199,6 +211,14 @@ unit_test() {
 # The race detector needs cgo, which also builds zstd from C; -O0 cuts that build to a third.
 race_test() {
 	CGO_ENABLED=1 CGO_CFLAGS=-O0 go_test -race -p 2 -timeout 15m "$@"
+}
+
+# race_synctest PACKAGE... uses one thread, because the race detector can crash when two threads run the timers of one
+# bubble (golang/go#78156). On a busy machine, that thread is too slow for four clusters of node/host at a time.
+race_synctest() {
+	race_test -cpu 1 -parallel 2 -skip "$(pattern $growth_test)" "$@"
+	race_test -cpu 1 -run "$(pattern $growth_test)" ./node/logstore/disk -args -growth-rounds 4
+	require_run $growth_test
 }
 
 # The packages of system tests run one at a time, because some flood their servers, which would starve the leases of
