@@ -451,7 +451,7 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		return lostError(name, "was lost", err, f.tier)
 	case mortise.Reason(err) == reason.NotHolder:
 		e.Kind, e.Next = cli.Denied, "use a credential of the identity that made the reservation"
-	case errors.Is(err, mortise.ErrInvalid):
+	case errors.Is(err, mortise.ErrInvalid) && !errors.Is(err, mortise.ErrDenied): // a plaintext token matches both
 		e.Kind, e.Next = cli.Usage, "mortise help names" // the flags are already validated, so the name is at fault
 	case errors.Is(err, mortise.ErrWrongCluster):
 		e.Next = cli.WrongClusterHint

@@ -117,6 +117,21 @@ func TestHoldPrintsNoLostGrant(t *testing.T) {
 	}
 }
 
+func TestPlaintextTokenIsDeniedBeforeConnecting(t *testing.T) {
+	env := envOf(t, mortisetest.NewServer(t), "MORTISE_AUTH_TOKEN=t")
+	env.openLock = func(ctx context.Context, cfg mortise.Config) (lockSource, error) {
+		cfg.Endpoints = []string{"gateway.invalid:7420"}
+		if err := cfg.WithDefaults().Validate(); err != nil {
+			return nil, err
+		}
+		t.Fatal("the configuration is valid")
+		return nil, nil
+	}
+	if err := execute(t.Context(), env, strings.Fields("lock run x -- true")); !cli.Is(err, cli.Denied) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestPlaintextTokenNeedsTheFlag(t *testing.T) {
 	for _, c := range []struct {
 		flag, variable string
