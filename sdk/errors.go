@@ -145,7 +145,7 @@ type LostError struct {
 	Reason LostReason
 	// The admin's identity and comment, for [LostForced] and [LostRevoked].
 	Actor, Comment string
-	// Cause matches [ErrDenied] for [LostDenied], and [ErrSessionEnded] for the [LostClosed] of running work.
+	// Cause is the server's error, for [LostDenied]. It matches [ErrDenied].
 	Cause error
 	// At is the time at which the client detected the loss.
 	At time.Time

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -113,23 +112,6 @@ func (g *Grant) end(cause error) {
 	e.at.CompareAndSwap(0, int64(min(now, g.validUntil(now))))
 	e.cancel(cause)
 }
-
-// endForClose ends a grant under which work may be running. The core keeps the hold until the grant is released.
-func (g *Grant) endForClose() {
-	g.end(&LostError{Name: g.name, Token: g.token, Reason: LostClosed, Cause: errSessionClosed, At: time.Now()})
-}
-
-// interrupted reports whether the grant is invalid because its time has run out.
-func (g *Grant) interrupted() bool {
-	lost, ok := g.Err().(*LostError)
-	if ok && lost.Reason == LostClosed { // the hold may have outlasted the grant
-		now := g.s.clock()
-		return now >= g.validUntil(now)
-	}
-	return ok && slices.Contains(interruptions, lost.Reason)
-}
-
-var interruptions = []LostReason{LostMaxHold, LostDeadline, LostSuspended, LostUnconfirmed, LostDenied}
 
 // cause returns the recorded reason why the grant ended, or nil. It does not read the clock.
 func (g *Grant) cause() error {
@@ -408,7 +390,7 @@ func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, lease tim
 // acknowledgement until ctx or the lease ends, but allows at least two seconds, so it works
 // with a cancelled context.
 //
-// It returns [ErrNotHeld] if the grant was no longer valid. That ends a suspension, and does not shorten a
+// It returns [ErrNotHeld] at once if the grant was no longer valid. That ends a suspension, and does not shorten a
 // lock-delay. It returns [ErrUnknown] if the wait timed out; the release is then retried in the background until the
 // session ends. The release of a [Fast] lock is tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
@@ -436,23 +418,28 @@ func (g *Grant) release(ctx context.Context) error {
 func (g *Grant) startRelease() {
 	e := g.endState()
 	e.releaseDone = make(chan struct{})
-	if g.interrupted() {
-		g.markLost(core.LostDeadline) // in case it is suspended, or a close has ended it
+	if g.Err() != nil {
+		g.markLost(core.LostDeadline) // in case it is suspended
 	}
 	g.end(ErrReleased)
-	var held bool
+	cause := g.cause()
+	if cause != ErrReleased {
+		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
+		close(e.releaseDone)
+		return
+	}
 	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		g.releasing, held = true, !g.settled
-		switch {
-		case !held:
-			g.finishRelease(nil) // the hold was lost, so no ack will arrive
-		case g.fast != nil:
+		g.releasing = true
+		if g.settled {
+			g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
+		}
+		if g.fast != nil {
 			c.ReleaseFast(now, g.fast.lock, out)
-		default:
+		} else {
 			c.Release(now, g.acquire, out)
 		}
 	})
-	if g.claim && held {
+	if g.claim {
 		g.warnIfOutlasted()
 	}
 }
@@ -479,9 +466,7 @@ func (g *Grant) finishRelease(f *lockv1.Failure) {
 	}
 	g.releasing = false
 	e := g.endState()
-	if cause := g.cause(); cause != ErrReleased {
-		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
-	} else if f != nil && g.fast != nil {
+	if f != nil && g.fast != nil {
 		e.releaseErr = g.fastReleaseError(f)
 	} else if f != nil {
 		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, failureError(f))

@@ -25,7 +25,6 @@ func TestCloseKeepsTheLockOfRunningWork(t *testing.T) {
 			return c.Do(ctx, "x", func(ctx context.Context, _ *mortise.Grant) error { work(ctx); return nil }, opts...)
 		}
 	}
-	fastTier := mortise.WithTier(mortise.Fast)
 	campaign := func(ctx context.Context, c *mortise.Client, work func(context.Context)) error {
 		return c.Campaign(ctx, mortise.Candidate{Name: "x", Lead: func(ctx context.Context, _ *mortise.Term) error {
 			work(ctx)
@@ -38,9 +37,9 @@ func TestCloseKeepsTheLockOfRunningWork(t *testing.T) {
 		stopping           time.Duration
 		wantClose, wantRun error
 	}{
-		"Do":        {do(), mortise.Strict, 5 * time.Second, nil, mortise.ErrNotHeld},
-		"slow Do":   {do(), mortise.Strict, time.Minute, mortise.ErrUnknown, mortise.ErrNotHeld},
-		"fast tier": {do(fastTier), mortise.Fast, time.Minute, mortise.ErrUnknown, mortise.ErrNotHeld},
+		"Do":        {do(), mortise.Strict, 5 * time.Second, nil, nil},
+		"slow Do":   {do(), mortise.Strict, time.Minute, mortise.ErrUnknown, nil},
+		"fast tier": {do(mortise.WithTier(mortise.Fast)), mortise.Fast, time.Minute, mortise.ErrUnknown, nil},
 		"Campaign":  {campaign, mortise.Strict, 5 * time.Second, nil, mortise.ErrSessionEnded},
 	} {
 		t.Run(name, func(t *testing.T) {

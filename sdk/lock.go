@@ -130,8 +130,8 @@ func runLocked(
 // stops being valid, or the session begins to close. Neither cancelling ctx nor closing the session frees the lock
 // while fn runs. The context stays cancelled if a suspended grant resumes.
 //
-// Do returns the error of fn. If the grant is lost, suspended or closed when fn returns, the result also matches
-// [ErrNotHeld], even if fn returned nil. An unacknowledged release is retried in the background and is not an error.
+// Do returns the error of fn. If the lock is lost or suspended when fn returns, the result also matches [ErrNotHeld],
+// even if fn returned nil. An unacknowledged release is retried in the background and is not an error.
 //
 // If the grant is not valid, Do returns [Grant.Err], and if the session is closing, [ErrSessionEnded]. It then neither
 // calls fn nor releases the grant, so a suspended grant can still resume.

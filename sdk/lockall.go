@@ -148,11 +148,7 @@ func newGrants(names []string) *Grants {
 func (gs *Grants) register() *Grants {
 	for _, g := range gs.grants {
 		g.s.groups.Store(g, gs)
-		context.AfterFunc(g.endState().ctx.inner, func() {
-			if !errors.Is(g.cause(), errSessionClosed) { // a close has yet to free the lock
-				g.s.groups.Delete(g)
-			}
-		})
+		context.AfterFunc(g.endState().ctx.inner, func() { g.s.groups.Delete(g) })
 	}
 	return gs
 }
@@ -293,15 +289,26 @@ func (s *Session) loseInterruptedGroups(inUse func(*Grant) bool) {
 
 // loseIfInterrupted ends some of the grants as lost if the time of any has run out.
 func (gs *Grants) loseIfInterrupted(grants []*Grant) {
-	if i := slices.IndexFunc(gs.grants, (*Grant).interrupted); i >= 0 {
-		loss := core.LostDeadline
-		if lost, _ := gs.grants[i].cause().(*LostError); lost != nil && lost.Reason == LostMaxHold {
-			loss = core.LostMaxHold
-		}
+	if loss, ok := gs.interruption(); ok {
 		for _, g := range grants {
 			g.markLost(loss)
 		}
 	}
+}
+
+// interruption reports whether a grant is invalid because its time has run out, and the final reason for that.
+func (gs *Grants) interruption() (_ core.LostReason, ok bool) {
+	for _, g := range gs.grants {
+		if lost, ok := errors.AsType[*LostError](g.Err()); ok {
+			switch lost.Reason {
+			case LostMaxHold:
+				return core.LostMaxHold, true
+			case LostDeadline, LostSuspended, LostUnconfirmed, LostDenied:
+				return core.LostDeadline, true
+			}
+		}
+	}
+	return 0, false
 }
 
 // each calls a method of all grants concurrently, and returns their errors joined.

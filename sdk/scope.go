@@ -70,9 +70,9 @@ func (w *scopeSet) remove(s *scope) {
 	}
 }
 
-// stop cancels all members and ends their grants. It returns those grants, and a channel that is closed when the
-// members have been removed. It is idempotent.
-func (w *scopeSet) stop() (grants map[*Grant]bool, returned <-chan struct{}) {
+// stop cancels all members. It returns their grants, and a channel that is closed when they have been removed. It is
+// idempotent.
+func (w *scopeSet) stop(cause error) (grants map[*Grant]bool, returned <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.returned == nil {
@@ -83,8 +83,7 @@ func (w *scopeSet) stop() (grants map[*Grant]bool, returned <-chan struct{}) {
 	}
 	grants = map[*Grant]bool{}
 	for s := range w.members {
-		s.grant.endForClose() // first, so that a function that wakes finds its grant invalid
-		s.cancel(errSessionClosed)
+		s.cancel(cause)
 		grants[s.grant] = true
 	}
 	return grants, w.returned

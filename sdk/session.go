@@ -337,11 +337,11 @@ func (s *Session) Err() error {
 
 // Close ends the session and releases its locks. It is idempotent.
 //
-// Pending and later acquires fail with [ErrSessionEnded], and all grants end with [LostClosed]. The functions that run
-// under [Grant.Do], [Client.Do] or [Client.Campaign] are cancelled, and their locks stay held until they have returned.
-// So do the locks that were acquired with their contexts. If ctx ends or a TTL passes before that, Close returns
-// [ErrUnknown] and continues in the background. All other locks are freed at once. Their work is unknown to the
-// session, so stop it before Close. A lost or suspended grant keeps its lock-delay; see [WithLockDelay].
+// Pending and later acquires fail with [ErrSessionEnded]. The contexts of the functions that run under [Grant.Do],
+// [Client.Do] or [Client.Campaign] are cancelled, and their locks stay held until they have returned. So do the locks
+// that were acquired with those contexts. If ctx ends or a TTL passes before that, Close returns [ErrUnknown] and
+// continues in the background. All other grants end at once with [LostClosed]. Their work is unknown to the session,
+// so stop it before Close. A lost or suspended grant keeps its lock-delay; see [WithLockDelay].
 //
 // [Fast] locks are released first, which can delay the rest by up to two seconds. Close waits for the server's response
 // until ctx or the session's lease ends. Without a response, or if the server reports a failure, it returns
@@ -349,16 +349,12 @@ func (s *Session) Err() error {
 //
 // Each wait allows at least two seconds, so Close works with a cancelled context.
 func (s *Session) Close(ctx context.Context) error {
-	inUse, returned := s.running.stop()
+	inUse, returned := s.running.stop(errSessionClosed)
 	if len(inUse) > 0 {
 		isInUse := func(g *Grant) bool { return g != nil && (inUse[g] || g.inScope.Load()) }
 		keep := func(owner any) bool {
 			g, _ := owner.(*Grant)
-			kept := isInUse(g)
-			if kept {
-				g.endForClose()
-			}
-			return kept
+			return isInUse(g)
 		}
 		s.loseInterruptedGroups(isInUse)
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -125,8 +124,7 @@ func TestCloseKeepsTheLocksThatARunningFunctionHasTaken(t *testing.T) {
 		c, rival := b.open(Config{Endpoints: oneGateway}), b.open(Config{Endpoints: oneGateway})
 		closed := make(chan error, 1)
 		err := c.Do(t.Context(), "outer", func(ctx context.Context, _ *Grant) error {
-			gs, err := c.LockAll(ctx, []string{"a", "b"})
-			if err != nil {
+			if _, err := c.LockAll(ctx, []string{"a", "b"}); err != nil {
 				t.Fatal(err)
 			}
 			go func() { closed <- c.Close(t.Context()) }()
@@ -135,89 +133,11 @@ func TestCloseKeepsTheLocksThatARunningFunctionHasTaken(t *testing.T) {
 			if _, err := rival.TryLock(t.Context(), "b"); !errors.Is(err, ErrHeld) {
 				t.Errorf("the rival's TryLock returned %v while the function ran, want ErrHeld", err)
 			}
-			requireClosed(t, gs.Err())
 			return nil
 		})
-		requireClosed(t, err)
-		if err := <-closed; err != nil {
+		if err := errors.Join(err, <-closed); err != nil {
 			t.Fatal(err)
 		}
 		b.lock(rival, "b")
 	})
-}
-
-func requireClosed(t *testing.T, err error) {
-	t.Helper()
-	lost, ok := errors.AsType[*LostError](err)
-	if !ok || lost.Reason != LostClosed || !errors.Is(err, ErrSessionEnded) {
-		t.Errorf("got %v, want LostClosed and ErrSessionEnded", err)
-	}
-}
-
-// startScope runs a function under g until leave is called. leave returns the result of Do.
-func startScope(t *testing.T, g *Grant) (leave func() error) {
-	left, result := make(chan struct{}), make(chan error)
-	go func() { result <- g.Do(t.Context(), func(context.Context, *Grant) error { <-left; return nil }) }()
-	synctest.Wait()
-	return func() error {
-		close(left)
-		return <-result
-	}
-}
-
-// A second scope keeps the session open, so only the release of the first scope can free its lock.
-func TestCloseInvalidatesTheGrantOfARunningScope(t *testing.T) {
-	options := map[Tier]AcquireOption{Strict: WithLockDelay(time.Minute), Fast: WithLockTTL(time.Second)}
-	for tier, option := range options {
-		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
-			c, rival := b.open(Config{Endpoints: oneGateway}), b.open(Config{Endpoints: oneGateway})
-			g := b.lock(c, "x", WithTier(tier), option)
-			leave := startScope(t, g)
-			defer startScope(t, b.lock(c, "other"))()
-			go c.Close(t.Context())
-			synctest.Wait()
-			requireClosed(t, g.Err())
-			requireClosed(t, context.Cause(g.Context()))
-
-			time.Sleep(3 * DefaultSessionTTL)
-			if _, err := rival.TryLock(t.Context(), "x", WithTier(tier)); !errors.Is(err, ErrHeld) {
-				t.Errorf("%v: the rival's TryLock returned %v while the function ran, want ErrHeld", tier, err)
-			}
-			requireClosed(t, leave())
-			b.lock(rival, "x", WithTier(tier))
-		})
-	}
-}
-
-// The clock jumps as in a process pause, so no timer has reported the maximum hold of "a" when the scope returns.
-func TestInterruptionAfterCloseKeepsEveryLockDelay(t *testing.T) {
-	for _, released := range []bool{false, true} {
-		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
-			var paused atomic.Int64
-			start := time.Now()
-			clock := func() time.Duration { return time.Hour + time.Since(start) + time.Duration(paused.Load()) }
-			c, rival := b.open(Config{Endpoints: oneGateway, Clock: clock}), b.open(Config{Endpoints: oneGateway})
-			busy := b.lock(rival, "b")
-			time.AfterFunc(time.Second, func() { busy.Release(t.Context()) })
-			_ = c.Do(t.Context(), "outer", func(ctx context.Context, _ *Grant) error {
-				gs, err := c.LockAll(ctx, []string{"a", "b"}, WithMaxHold(2*time.Second), WithLockDelay(time.Minute))
-				if err != nil {
-					t.Fatal(err)
-				}
-				go c.Close(t.Context())
-				synctest.Wait()
-				paused.Store(int64(1500 * time.Millisecond))
-				if released {
-					gs.Release(ctx)
-				}
-				return nil
-			})
-			time.Sleep(2 * DefaultSessionTTL)
-			for _, name := range []string{"a", "b"} {
-				if _, err := rival.TryLock(t.Context(), name); !errors.Is(err, ErrHeld) {
-					t.Errorf("released: %t: TryLock of %s returned %v, want ErrHeld", released, name, err)
-				}
-			}
-		})
-	}
 }

@@ -288,7 +288,9 @@ func TestCloseKeepsOnlyTheLocksOfScopes(t *testing.T) {
 				}
 				return nil
 			}, tier)
-			requireReason(t, err, mortise.LostClosed)
+			if err != nil {
+				t.Error(err)
+			}
 		})
 	}
 }

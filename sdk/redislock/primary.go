@@ -117,7 +117,7 @@ func (p *primary) run() {
 			}
 		}
 		if p.isDown() && p.ctx.Err() == nil {
-			p.log.Info("redis primary is up")
+			go p.log.Info("redis primary is up") // a logger that blocks must not delay renewals
 			p.uptime.Store(p.newUptime())
 		}
 	}
@@ -205,7 +205,7 @@ func (p *primary) isDown() bool { return p.uptime.Load().ctx.Err() != nil }
 // markDown fails the current and later operations with cause.
 func (p *primary) markDown(cause error) {
 	if !p.isDown() {
-		p.log.Warn("redis primary is down; its fast locks are unavailable", "err", cause)
+		go p.log.Warn("redis primary is down; its fast locks are unavailable", "err", cause)
 	}
 	ended := p.newUptime()
 	ended.end(cause)

@@ -308,7 +308,8 @@ func closeDuring(kind op) func(*trial) {
 
 		c.do(opClose)
 		holder.inBody(opAwaitStop).succeeds().atOnce()
-		if kind == opScope || t.driver.sdk.name != java.name { // Java first interrupts a leader, and waits for it
+		// A close that waits for the work leaves its grant valid meanwhile.
+		if name := t.driver.sdk.name; name != golang.name && (kind == opScope || name != java.name) {
 			holder.inBody(opCheck).returns(errLost)
 		}
 		wait.returns(errClosed)
