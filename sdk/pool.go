@@ -32,7 +32,7 @@ func newPool(cfg Config) *pool {
 		p.cluster.id.Store(&cfg.ClusterID)
 	}
 	for _, endpoint := range cfg.Endpoints {
-		r := newHostResolver(endpoint, cfg.lookup)
+		r := newHostResolver(parseEndpoint(endpoint).addr, cfg.lookup)
 		p.resolvers = append(p.resolvers, r)
 		if r != nil {
 			p.lookups.Go(func() { r.run(ctx) })
@@ -46,15 +46,6 @@ type conn struct {
 	gateway int
 	cc      *grpc.ClientConn
 	users   int
-}
-
-func (p *pool) options() []grpc.DialOption {
-	opts := dialOptions(p.cfg.TLS)
-	if p.cfg.Credentials != nil {
-		creds := clientCredentials{p.cfg.Credentials, p.cfg.AllowPlaintextToken, p.cfg.Logger}
-		opts = append(opts, grpc.WithPerRPCCredentials(creds))
-	}
-	return append(opts, p.cfg.DialOptions...)
 }
 
 // get returns a connection to a gateway. The caller must hand it back to pool.put.
@@ -81,9 +72,10 @@ func (p *pool) get(gateway int) (*conn, error) {
 }
 
 func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
-	target, opts := url.URL{Scheme: "passthrough", Path: "/" + p.cfg.Endpoints[endpoint]}, p.options()
+	e := parseEndpoint(p.cfg.Endpoints[endpoint])
+	target, opts := url.URL{Scheme: "passthrough", Path: "/" + e.addr}, dialOptions(&p.cfg)
 	if r := p.resolvers[endpoint]; r != nil {
-		target.Scheme, opts = r.Scheme(), append(opts, grpc.WithResolvers(r))
+		target.Scheme, target.Path, opts = r.Scheme(), "/"+e.authority, append(opts, grpc.WithResolvers(r))
 	}
 	return grpc.NewClient(target.String(), opts...)
 }

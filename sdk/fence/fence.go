@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -53,6 +54,8 @@ type Table struct {
 	Dialect Dialect
 }
 
+var tableName = regexp.MustCompile(`^[A-Za-z_]\w*(\.[A-Za-z_]\w*)?$`)
+
 // name returns the table name after validating it, since it is interpolated into SQL.
 func (t Table) name() (string, error) {
 	if t.Dialect < Postgres || t.Dialect > MySQL {
@@ -61,18 +64,7 @@ func (t Table) name() (string, error) {
 	if t.Name == "" {
 		return DefaultName, nil
 	}
-	dots := 0
-	for i, c := range []byte(t.Name) {
-		switch {
-		case c == '_', 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z':
-		case '0' <= c && c <= '9' && i > 0 && t.Name[i-1] != '.':
-		case c == '.' && i > 0 && i < len(t.Name)-1:
-			dots++
-		default:
-			dots = 2
-		}
-	}
-	if dots > 1 || len(t.Name) > 127 {
+	if !tableName.MatchString(t.Name) || len(t.Name) > 127 {
 		return "", fmt.Errorf("fence: Table.Name must be letters, digits, underscores and one dot, at most 127 "+
 			"bytes (got %q)", t.Name)
 	}
@@ -143,13 +135,8 @@ func (t Table) checkArguments(tx Tx, resource string, tok mortise.Token) (string
 // recordToken locks the resource's row, and stores tok unless the row has a higher token. PostgreSQL and SQLite
 // themselves refuse this write if the snapshot lacks the previous one.
 func recordToken(ctx context.Context, tx Tx, table, resource string, tok int64) (accepted bool, err error) {
-	r, err := tx.ExecContext(ctx, "INSERT INTO "+table+" AS f (resource, token) VALUES ($1, $2) "+
+	return hasRows(ctx, tx, "INSERT INTO "+table+" AS f (resource, token) VALUES ($1, $2) "+
 		"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token", resource, tok)
-	if err != nil {
-		return false, err
-	}
-	n, err := r.RowsAffected()
-	return n > 0, err
 }
 
 // ErrNotExclusive is returned for a shared or counted grant, for which a lower token does not imply a stale holder.
@@ -216,10 +203,7 @@ func (t Table) run(ctx context.Context, db *sql.DB, g validity, grants []Grant, 
 		err = t.runInside(ctx, tx, fn)
 	}
 	stop() // interrupting the commit would leave its outcome unknown
-	if lost := g.Err(); lost != nil {
-		return errors.Join(lost, err)
-	}
-	if err != nil {
+	if err := withLoss(g, err); err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
@@ -273,7 +257,12 @@ func (t Table) lockAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) er
 	} else {
 		err = t.Check(ctx, tx, g.Name(), g.Token())
 	}
-	if lost := g.Err(); lost != nil && !errors.Is(err, ErrStale) { // the wait may have outlasted the grant
+	return withLoss(g, err) // the wait may have outlasted the grant
+}
+
+// withLoss adds the end of g, if any, to err. A stale token already implies a loss, and is returned unchanged.
+func withLoss(g validity, err error) error {
+	if lost := g.Err(); lost != nil && !errors.Is(err, ErrStale) {
 		return errors.Join(lost, err)
 	}
 	return err

@@ -308,6 +308,10 @@ func closeDuring(kind op) func(*trial) {
 
 		c.do(opClose)
 		holder.inBody(opAwaitStop).succeeds().atOnce()
+		// A close that waits for the work leaves its grant valid meanwhile.
+		if name := t.driver.sdk.name; name != golang.name && (kind == opScope || name != java.name) {
+			holder.inBody(opCheck).returns(errLost)
+		}
 		wait.returns(errClosed)
 		c.start(request{Op: opLock, Name: t.name + "/later"}).returns(errClosed)
 		t.awaitLock(busy, 1, 0)
