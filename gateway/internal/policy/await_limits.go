@@ -62,7 +62,8 @@ func awaitLimits(
 	if pending := round(ctx, generation); len(pending) > 0 {
 		return pending
 	}
-	resp, err := admin(ctx, placementv1.PlacementService_GetMap_FullMethodName, &placementv1.GetMapRequest{Latest: true})
+	resp, err := admin(ctx, placementv1.PlacementService_GetMap_FullMethodName,
+		&placementv1.GetMapRequest{Latest: true})
 	latest, _ := resp.(*placementv1.GetMapResponse)
 	if err != nil || latest.PossiblyStale {
 		return []uint32{metaShard}
