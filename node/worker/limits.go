@@ -15,7 +15,7 @@ const (
 	// limitScanRecords bounds the records that a sweep visits in one step.
 	limitScanRecords = 4096
 	// maxLimitCommands bounds the unapplied commands of a sweep, which precede those of clients.
-	maxLimitCommands = 256
+	maxLimitCommands = 1024
 )
 
 // PermitLimits are the limits of counted locks in a placement map.

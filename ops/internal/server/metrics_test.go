@@ -363,7 +363,8 @@ func awaitHealthMetrics(t *testing.T, s *Server) {
 func useLimit(t *testing.T, s *Server, cc *grpc.ClientConn) {
 	t.Helper()
 	c, ctx := lockv1.NewLockServiceClient(cc), t.Context()
-	if _, err := c.SetLimit(ctx, &lockv1.SetLimitRequest{Name: "gpu/*", Limit: new(uint32(3)), Reason: "r"}); err != nil {
+	change := &lockv1.SetLimitRequest{Name: "gpu/*", Limit: new(uint32(3)), Reason: "test"}
+	if _, err := c.SetLimit(ctx, change); err != nil {
 		t.Fatal(err)
 	}
 	session, err := c.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "trainer", TtlMs: new(uint64(60_000))})

@@ -255,7 +255,8 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 			handle += "\nreservation value: " + strconv.Quote(value)
 		}
 		holders := lockTable(true, func(*lockv1.DescribeResponse) diagnosis.Demand { return demand }, l)
-		sections := slices.Concat([]any{holders}, queueSections(l, demand), []any{diagnosis.DescribeLimit(l), handle, goal})
+		sections := slices.Concat([]any{holders}, queueSections(l, demand),
+			[]any{diagnosis.DescribeLimit(l), handle, goal})
 		return cmp.Or(a.Print(details, sections...), checkInUse(l, tier.Tier))
 	})
 }
