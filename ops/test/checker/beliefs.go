@@ -95,20 +95,24 @@ func (x *index) checkOverlap(l *lock, b *belief, until history.Time, others []ac
 	return true
 }
 
-// checkPermits reports b if it raises a semaphore's permits in use above the limit.
+// checkPermits reports b if it raises a semaphore's permits in use above the limit. Under settings, that is the limit
+// of the hold that was granted last.
 func (x *index) checkPermits(l *lock, b *belief, until history.Time, others []activeBelief) {
 	begin := x.ev[b.begin].At
-	sum, events := uint64(b.permits), []int{b.begin}
+	sum, events, last := uint64(b.permits), []int{b.begin}, b
 	for _, a := range others {
 		if !x.allPaused(a.client, begin, min(a.until, until)) {
 			sum += uint64(a.permits)
 			events = append(events, a.begin)
+			if l.settings != nil && a.token > last.token {
+				last = a.belief
+			}
 		}
 	}
-	if sum > uint64(b.limit) {
+	if sum > uint64(last.limit) {
 		x.report("P1", "belief", b.begin, events, "lock %q: limit exceeded: at %v %s acts as holder with token %d "+
 			"and %d permits, so %d permits are in use; the limit is %d",
-			l.name, when(begin), b.actor(), b.token, b.permits, sum, b.limit)
+			l.name, when(begin), b.actor(), b.token, b.permits, sum, last.limit)
 	}
 }
 

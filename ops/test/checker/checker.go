@@ -85,7 +85,7 @@ var Checks = map[string]string{
 }
 
 // Check returns the violations in a history, ordered by time. It is deterministic and takes O(n log n) time
-// for n events.
+// for n events. Each counted hold adds time linear in the changes of the limits that match its lock.
 func Check(events []history.Event, opts Options) []Violation {
 	if opts.MaxViolations <= 0 {
 		opts.MaxViolations = 20

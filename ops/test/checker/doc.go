@@ -24,6 +24,9 @@
 //   - ForceRelease and Revoke may take effect at any time until they return, and at any later time if their outcome is
 //     unknown. An observer that sees the shards, such as the simulator, sets Options.ForcesMarked instead. Either way,
 //     the former holder may overlap with the next holder for at most one TTL.
+//   - A counted hold is compared with the highest limit that may have been in force at its grant. A setting may be in
+//     force from the invocation of its SetLimit until a later SetLimit of its pattern is confirmed, and forever if its
+//     outcome is unknown. Where no setting may have matched, the highest limit that an acquire has passed counts too.
 //   - A successful release ends its hold, unless the session was closing: the SDK then completes releases locally.
 //   - "fifo" considers a wait only if it was acknowledged before the other acquire was invoked, and if Seq shows that
 //     it was not requeued.
@@ -39,8 +42,9 @@
 //     judge the waiting time for a lock that is in use.
 //   - It finds leaked holds only through describes. A workload should describe locks regularly, and all of them some
 //     time after the last fault.
-//   - It does not know SetLimit. A workload may lower a limit and restore it, but not raise it above that of the
-//     acquires.
+//   - It does not know the override that SetLimit is below cluster version 3. A workload may lower a limit with it and
+//     restore that limit, but not raise it above that of the acquires.
+//   - It applies a pattern of limits to every counted lock, including the semaphores of groups.
 //   - It does not know TakeOver, whose reservation has no reserving grant.
 //   - It has no upper bound on the length of a reservation, which failovers add to, and knows no identities.
 //   - Registrations and log entries are invisible to it.

@@ -42,7 +42,7 @@ func (x *index) checkHolds(l *lock) {
 			break
 		}
 	}
-	if x.checkBounds(l, holds) || x.checkLimit(l, holds) {
+	if x.checkBounds(l, holds) || x.checkSettings(l, holds) || x.checkLimit(l, holds) {
 		return
 	}
 	x.checkNotices(l, holds)
@@ -317,8 +317,10 @@ func (x *index) checkLimit(l *lock, holds []hold) bool {
 			steps = append(steps, step{h.grantHi, int64(h.permits), i}, step{h.endLo, -int64(h.permits), i})
 		}
 	}
-	// At the same event, subtract the permits of ending holds before adding those of new ones.
-	slices.SortFunc(steps, func(a, b step) int { return cmp.Or(a.at-b.at, cmp.Compare(a.delta, b.delta)) })
+	// At the same event, subtract the permits of ending holds before adding those of new holds in token order.
+	slices.SortFunc(steps, func(a, b step) int {
+		return cmp.Or(a.at-b.at, cmp.Compare(min(a.delta, 0), min(b.delta, 0)), a.hold-b.hold)
+	})
 	sum := int64(0)
 	for _, s := range steps {
 		sum += s.delta

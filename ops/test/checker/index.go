@@ -67,6 +67,9 @@ type lock struct {
 	ended         map[uint64]int // by fencing token: the Return of the forced release that ended the hold
 	maxToken      uint64         // greatest fencing token seen so far, while indexing
 	maxTokenEvent int
+	// settings has the values of each matching pattern. passedLimit is then the highest limit of an acquire.
+	settings    [][]limitValue
+	passedLimit uint32
 }
 
 type session struct {
@@ -97,6 +100,8 @@ type index struct {
 	phases     []faultPhase
 	// changeReturns has the Return of each SetMinHold, by the index of its Invoke.
 	changeReturns map[int]int
+	// limits has the values of the settings, by pattern.
+	limits map[string][]limitValue
 	// visits counts the records that [index.died] has examined, so that a test can bound the cost of
 	// indexing.
 	visits int
@@ -120,7 +125,8 @@ func newIndex(events []history.Event, opts Options) *index {
 	var cancels, forced []int
 	forceReturns := map[uint64]int{} // Returns of forced releases and revocations, by call
 	changed := map[uint64]*acquire{} // the targets of SetMinHold, by call
-	var releases []int
+	var releases, limitChanges []int
+	limitReturns := map[uint64]int{} // by call
 	for i := range events {
 		e := &events[i]
 		if i > 0 && e.At < events[i-1].At {
@@ -145,6 +151,8 @@ func newIndex(events []history.Event, opts Options) *index {
 					a.minHoldChanges = append(a.minHoldChanges, i)
 					changed[e.Call] = a
 				}
+			case history.SetLimit:
+				limitChanges = append(limitChanges, i)
 			case history.CloseSession:
 				if s := x.session(e.Session); s.closing == none {
 					s.closing = i
@@ -199,6 +207,8 @@ func newIndex(events []history.Event, opts Options) *index {
 				if a := changed[e.Call]; a != nil && e.Outcome == history.OK {
 					a.minHoldSeq = max(a.minHoldSeq, events[inv].Seq)
 				}
+			case history.SetLimit:
+				limitReturns[e.Call] = i
 			case history.Release:
 				if e.Outcome == history.OK {
 					releases = append(releases, i)
@@ -277,7 +287,9 @@ func newIndex(events []history.Event, opts Options) *index {
 		x.release(i)
 	}
 	x.indexForces(forced, forceReturns)
+	x.indexLimits(limitChanges, limitReturns)
 	for _, l := range x.order {
+		x.matchLimits(l)
 		slices.SortFunc(l.describes, func(a, b describe) int { return a.invoke - b.invoke })
 	}
 	opts.Stats.Locks = len(x.order)

@@ -119,6 +119,13 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind, e.Op, e.MinHold = history.Invoke, history.SetMinHold, duration("min-hold")
 		case "min-hold-set":
 			respond(history.SetMinHold, history.OK)
+		case "sets-limit", "removes-limit":
+			e.Kind, e.Op = history.Invoke, history.SetLimit
+			e.Limit, e.Remove = uint32(number("limit")), f[2] == "removes-limit"
+		case "limit-set":
+			respond(history.SetLimit, history.OK)
+		case "limit-unconfirmed":
+			respond(history.SetLimit, history.Unconfirmed)
 		case "describes":
 			e.Kind, e.Op = history.Invoke, history.Describe
 		case "described", "force-released":

@@ -71,8 +71,8 @@ func (x *index) waitEnd(a *acquire) history.Time {
 }
 
 // idleIntervals returns the intervals, longer than the given bound, in which nothing explains a delayed
-// grant. Valid explanations are a fault, a hold in use, an ambiguous acquire, a forced release, and a pause,
-// cancel or session end of one of the lock's clients.
+// grant. Valid explanations are a fault, a hold in use, an ambiguous acquire, a forced release, a limit of 0, and a
+// pause, cancel or session end of one of the lock's clients.
 func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 	last := x.ev[len(x.ev)-1].At
 	var busy []interval
@@ -128,6 +128,11 @@ func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 		}
 	}
 	force(l.forced)
+	for _, v := range slices.Concat(l.settings...) {
+		if !v.absent && v.limit == 0 {
+			add(v.from, v.until)
+		}
+	}
 	for i, q := range x.phases {
 		if q.healedAt < 0 {
 			s := interval{x.ev[q.from].At, forever}

@@ -85,6 +85,9 @@ const (
 	// SetMinHold makes the minimum hold of the grant with Event.Name and Event.Token end after Event.MinHold. Event.Seq
 	// numbers the changes of one grant from 1. Under a reservation, a MinHold of 0 ends it, and any other extends it.
 	SetMinHold
+	// SetLimit gives the counted locks that match Event.Name the limit Event.Limit, or removes that setting if
+	// Event.Remove is set. The name may be a prefix followed by *, and the most specific setting applies.
+	SetLimit
 )
 
 // Mode of a lock.
@@ -117,6 +120,8 @@ const (
 	Lost
 	// Ended means that the reservation to claim or extend was not running. An earlier attempt may have taken effect.
 	Ended
+	// Unconfirmed means that a SetLimit was stored, but that the previous limits may remain in force.
+	Unconfirmed
 )
 
 // Holder is one holder in the result of a Describe call or forced release.
@@ -150,7 +155,7 @@ type Event struct {
 	Name    string
 	Mode    Mode
 	Permits uint32
-	Limit   uint32
+	Limit   uint32 // 0 if an acquire omits it
 	Token   uint64
 	TTL     Time
 	WaitFor Time // 0: don't wait; -1: without limit
@@ -167,7 +172,7 @@ type Event struct {
 	Holders []Holder
 	Waiters int
 
-	Accepted, Unchecked, Listed bool
+	Accepted, Unchecked, Listed, Remove bool
 
 	Shard uint32
 	Index uint64

@@ -40,7 +40,7 @@ func TestNames(t *testing.T) {
 			t.Errorf("kind %d has no name", k)
 		}
 	}
-	if len(opNames) != int(SetMinHold)+1 || len(modeNames) != int(Counted)+1 || len(outcomeNames) != int(Ended)+1 {
+	if len(opNames) != int(SetLimit)+1 || len(modeNames) != int(Counted)+1 || len(outcomeNames) != int(Unconfirmed)+1 {
 		t.Error("an operation, mode or outcome has no name")
 	}
 	for _, p := range []struct{ got, want string }{

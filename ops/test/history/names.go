@@ -10,9 +10,10 @@ var (
 	}
 	opNames = [...]string{
 		"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke", "set minimum hold",
+		"set limit",
 	}
 	modeNames    = [...]string{"", "exclusive", "shared", "counted"}
-	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost", "ended"}
+	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost", "ended", "unconfirmed"}
 )
 
 func (k Kind) String() string    { return name(kindNames[:], "kind", uint8(k)) }
