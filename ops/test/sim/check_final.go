@@ -39,6 +39,7 @@ func (fc *finalChecker) checkHistory() {
 		ServeWithin: history.Time(serveTimeout), FreeWithin: history.Time(freeTimeout),
 		Shards: fc.tried, MaxViolations: 3, ForcesMarked: true,
 	}
+	fc.w.limits.voidConfirmations()
 	for _, r := range fc.w.rollbacks {
 		fc.w.history = r.excuse(fc.w.history)
 	}

@@ -32,6 +32,7 @@ func (w *World) observeMap(m *placementv1.Map) {
 	if o == nil {
 		w.maps.byGeneration[m.Generation] = m
 		regionChecker{w}.checkVoters(m)
+		w.limits.observeMap(m)
 		if m.Generation > w.maps.newest.GetGeneration() {
 			w.checkRemovals(w.maps.newest, m)
 			w.tokens.observeMark(w.maps.newest, m)

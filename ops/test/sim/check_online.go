@@ -97,9 +97,8 @@ func (k *onlineChecker) checkExclusion(e *history.Event) {
 					e.Client, e.Session, e.Token, e.Name, b.Client, b.Session, b.Token))
 		}
 	}
-	if e.Mode == history.Counted && permits > uint64(e.Limit) {
-		k.w.violate("P1", fmt.Sprintf("clients rely on %d permits of %s, but the limit is %d",
-			permits, e.Name, e.Limit))
+	if limit := k.w.limits.highest(e.Name, e.Limit); e.Mode == history.Counted && permits > uint64(limit) {
+		k.w.violate("P1", fmt.Sprintf("clients rely on %d permits of %s, but the limit is %d", permits, e.Name, limit))
 	}
 	copied := *e
 	k.beliefs[e.Name] = append(k.beliefs[e.Name], &copied)

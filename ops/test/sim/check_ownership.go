@@ -166,6 +166,7 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 			if state == shard.SpanFrozen {
 				oc.frozen[k] = oc.w.now
 				oc.w.markMilestone(pathRestoreInMigration, nil)
+				oc.w.changeLimitDuringFreeze()
 				if f := oc.w.faults.onFrozen; f != nil {
 					oc.w.faults.onFrozen = nil
 					f(o.id, h.Peer)

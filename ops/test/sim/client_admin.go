@@ -182,16 +182,6 @@ func (c *Client) ReleaseByToken(name string, h *lockv1.Holder) {
 	})
 }
 
-// setRandomLimit changes the limit of a workload lock, which fails unless it is a counted lock in use. The checker
-// compares holds with the limit of the acquires, so the new limit is not higher.
-func (c *Client) setRandomLimit() {
-	n := c.w.randomName()
-	limit := max(n.limit, 2) // at least the permits of one acquire
-	limit = max(min(n.limit, 2+c.w.rng.Uint32N(limit-1)), 1)
-	req := &lockv1.SetLimitRequest{Name: n.name, Limit: &limit, Reason: "injected by simulator"}
-	c.unary(c.randomGateway(), req, 3*second, func(any, *lockv1.Failure) {})
-}
-
 // Revoke revokes a session, given the ID and client name that ListSessions reports.
 func (c *Client) Revoke(id, client string) { c.revokeAt(c.randomGateway(), id, client) }
 

@@ -124,7 +124,10 @@ func (u *curlSession) request(req Request, ownID bool, polls int) *curlHold {
 		r.RequestId = w.newRequestID()
 	}
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
-		r.Permits, r.Limit = &req.Permits, &req.Limit
+		r.Permits = &req.Permits
+	}
+	if req.Limit != 0 {
+		r.Limit = &req.Limit
 	}
 	if req.Wait > 0 {
 		ms := uint64(req.Wait / ms)
@@ -216,6 +219,10 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		h.finish(history.Lost)
 		u.drop(h)
 		u.end()
+	case isLimitRejection(f): // the shard caches it, like a busy lock
+		h.finish(history.Rejected)
+		u.w.complete(h.ledgerEntry, h.call)
+		u.drop(h)
 	case cause == reason.ReservationEnded:
 		h.finish(history.Ended)
 		u.drop(h)

@@ -192,6 +192,8 @@ func (s *Session) handleResult(r *core.Result) {
 			s.w.cover(pathClaimEnded)
 		case s.closeCall != 0 || s.out.Closed:
 			o = history.Lost
+		case g.Queued && isLimitRejection(r.Failure):
+			g.coverLimitRejection()
 		}
 		s.w.stats.Failed[o]++
 		g.finish(o)

@@ -11,7 +11,7 @@ import (
 type lockName struct {
 	name  string
 	kind  lockv1.Mode // MODE_SHARED locks also get exclusive acquires
-	limit uint32
+	limit uint32      // that the acquires of a counted lock pass, unless they omit it
 }
 
 // Name prefixes of the workload's locks and of the locks that composite faults create.
@@ -26,6 +26,9 @@ func (w *World) makeNames() {
 		case 2:
 			n.kind = lockv1.Mode_MODE_SHARED
 		case 3:
+			n.kind, n.limit = lockv1.Mode_MODE_COUNTED, 1+w.rng.Uint32N(4)
+		}
+		if w.changesLimits() && w.cfg.Seed%2 == 0 && i%2 == 0 {
 			n.kind, n.limit = lockv1.Mode_MODE_COUNTED, 1+w.rng.Uint32N(4)
 		}
 		w.names = append(w.names, n)
@@ -47,6 +50,9 @@ func (w *World) randomRequest(l *Load) Request {
 		}
 	case lockv1.Mode_MODE_COUNTED:
 		r.Limit, r.Permits = n.limit, 1+w.rng.Uint32N(min(n.limit, 2))
+		if w.changesLimits() && w.allNodesHaveLimits() && w.rng.IntN(3) == 0 {
+			r.Limit, r.Permits = 0, 1+w.rng.Uint32N(3)
+		}
 	}
 	switch w.rng.IntN(6) {
 	case 0, 1: // try-lock
@@ -91,7 +97,7 @@ func (c *Client) runWorkload(l *Load) {
 			})
 		}
 		if l.SetLimit > 0 && c.w.chance(l.SetLimit) {
-			c.setRandomLimit()
+			c.changeRandomLimit()
 		}
 		if l.Pool > 0 && c.w.chance(l.Pool) {
 			c.randomPoolOp(l)

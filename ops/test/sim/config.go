@@ -139,7 +139,7 @@ type Load struct {
 	// CheckToken is the fraction of grants whose token is checked, before or after the release.
 	CheckToken float64
 	// Watch is the fraction of operations that are accompanied by a series of blocking Describes, and SetLimit by a
-	// change of a counted lock's limit.
+	// change of the limits. With SetLimit, some acquires omit their limit, and even seeds have more counted locks.
 	Watch, SetLimit float64
 	// Pool is the fraction of operations that are accompanied by a call of a pool, or by a wait at one of its names.
 	Pool float64

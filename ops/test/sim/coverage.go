@@ -54,6 +54,13 @@ const (
 	pathPoolWakeUp
 	pathPoolLostTry
 	pathPoolDirectGrant
+	pathLimitConfirmed
+	pathLimitUnconfirmed
+	pathGrantUnderHigherLimit
+	pathPausedQueue
+	pathWaitRejected
+	pathWaitRejectedBesideHold
+	pathFrozenWithOldLimit
 	pathRecovery
 	pathSourceRecovery
 	pathDestinationRecovery
@@ -144,6 +151,14 @@ var pathNames = [numPaths]string{
 	pathPoolWakeUp:      "free names after a wait",
 	pathPoolLostTry:     "free name lost to another caller",
 	pathPoolDirectGrant: "pool's caller granted at a name",
+
+	pathLimitConfirmed:         "change of a limit confirmed",
+	pathLimitUnconfirmed:       "change of a limit unconfirmed",
+	pathGrantUnderHigherLimit:  "grant above the callers' limit",
+	pathPausedQueue:            "queue under a limit of 0",
+	pathWaitRejected:           "wait rejected by a change of its limit",
+	pathWaitRejectedBesideHold: "wait rejected beside a hold of its session",
+	pathFrozenWithOldLimit:     "span ended with an old limit",
 
 	pathRecovery:             "recovery outside a migration",
 	pathSourceRecovery:       "recovery of a source",

@@ -16,7 +16,7 @@
 //     region must keep granting its own locks.
 //  3. Faults, usually for two minutes. Meanwhile, the Go SDK and a small script (client_curl.go) use locks in all modes
 //     and both tiers, and write to a fenced store. Admins list, force-release, release by token and revoke. A
-//     fifth of the seeds also have pools (client_pool.go).
+//     fifth of the seeds also have pools (client_pool.go), and in a third an admin changes limits (client_limits.go).
 //  4. Healing. All faults are undone. Every shard must then serve within 20 s, and pending calls must complete. In some
 //     seeds the workload continues, for the checks that apply only to a healthy cluster, such as FIFO order.
 //  5. Shutdown. All sessions close. No hold, wait, lease, stream, call or charge may remain, and replicas must
@@ -25,9 +25,10 @@
 // # Checks
 //
 // Each file check_*.go states its criteria. check_expiry.go checks P4, check_progress.go checks P12,
-// check_tokens.go checks that tokens follow the clock, and check_pools.go that no wake-up is lost. After the run,
-// package checker examines the complete history. A run also fails on a panic, a failed start, an unreadable snapshot, a
-// violated invariant of package shard, or a leader whose term is not durable.
+// check_tokens.go checks that tokens follow the clock, check_pools.go that no wake-up is lost, and check_limits.go that
+// counted locks follow the settings. After the run, package checker examines the complete history. A run also fails on
+// a panic, a failed start, an unreadable snapshot, a violated invariant of package shard, or a leader whose term is not
+// durable.
 //
 // # The model
 //
@@ -65,5 +66,6 @@
 //     ops/test/e2e/regions uses the kernel's TCP.
 //   - The choice of home regions from the callers' locations is tested in placement/locality and ops/test/placementsim.
 //   - The two sides of a fork never meet while both grant locks, and no node is restored apart from the others.
-//   - The admin who recovers a cluster is modelled. The real commands run in ops/test/e2e.
+//   - The admin who recovers a cluster is modelled, and so are the gateway's calls around the two rounds that confirm a
+//     change of limits. The real commands run in ops/test/e2e.
 package sim

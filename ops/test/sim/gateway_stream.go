@@ -178,6 +178,10 @@ func (g *gateway) toClient(s *gwcore.StreamSend) {
 	f := &lockv1.StreamResponse{Renew: slices.Clone(s.Renew), Window: s.Window}
 	for i := range s.Replies {
 		r := &s.Replies[i]
+		if round, ok := st.transport.(limitsRound); ok {
+			round.receive(r)
+			continue
+		}
 		if revoked, ok := r.Response.(*lockv1.RevokeSessionResponse); ok && len(revoked.UnreachableShards) > 0 {
 			g.w.forces.watchRevocation(g, r.Call.Request.(*lockv1.RevokeSessionRequest).Id, revoked.UnreachableShards)
 		}

@@ -370,6 +370,7 @@ func (l *loop) sample() {
 			l.n.w.forces.applied(l.w.Machine(id))
 			l.n.w.ownership.observe(id, l.w.Machine(id))
 			l.n.w.tokens.applied(l.w.Machine(id))
+			l.n.w.limits.applied(l.w.Machine(id))
 		}
 		if id != 0 && at%128 == 0 && !l.n.w.cfg.NoHistory {
 			if err := l.w.Machine(id).Check(); err != nil {

@@ -95,5 +95,6 @@ func (w *World) runHealed() {
 		w.Run(w.cfg.Tail)
 		w.final.describeAll()
 	}
+	w.limits.checkConvergence()
 	w.final.checkShutdown()
 }

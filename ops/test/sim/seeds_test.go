@@ -86,6 +86,9 @@ func wanted(seed uint64) bool {
 	if c.Load.Pool > 0 {
 		enabled = append(enabled, "pools")
 	}
+	if c.Load.SetLimit > 0 {
+		enabled = append(enabled, "changing limits")
+	}
 	if c.Load.Multiplex > 0 {
 		enabled = append(enabled, "scripts on streams")
 	}

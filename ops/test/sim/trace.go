@@ -66,6 +66,8 @@ func eventText(e *history.Event) string {
 		fmt.Fprintf(&b, " reservation %d key %d for %v", e.Reservation, e.Key, Time(e.MinHold))
 	}
 	switch {
+	case e.Op == history.SetLimit:
+		fmt.Fprintf(&b, " limit %d remove %t", e.Limit, e.Remove)
 	case e.WaitFor > 0:
 		fmt.Fprintf(&b, " wait %v", Time(e.WaitFor))
 	case e.Kind == history.Write:

@@ -60,6 +60,7 @@ type World struct {
 	online       *onlineChecker
 	fast         *fastChecker
 	tokens       *tokenChecker
+	limits       *limitChecker
 	clocks       *wallClocks
 	milestones   []milestone
 	progress     *progressChecker
@@ -116,7 +117,7 @@ func New(cfg Config) *World {
 	w.net = network{w: w, connections: map[tcpKey]*tcpConn{}}
 	w.net.initWAN()
 	w.trace = cfg.Trace
-	w.online, w.fast = newOnlineChecker(w), newFastChecker(w)
+	w.online, w.fast, w.limits = newOnlineChecker(w), newFastChecker(w), newLimitChecker(w)
 	w.forces, w.tokens, w.clocks = newForceTracker(w), newTokenChecker(w), newWallClocks(w)
 	var infos []*placementv1.Node
 	for i := range cfg.Nodes {
