@@ -54,7 +54,7 @@ var (
 )
 
 // HeldError reports that a lock was not granted because of a conflicting holder, earlier waiters, a lock-delay, a
-// minimum hold or a reservation. It matches [ErrHeld].
+// minimum hold, a reservation or a limit of 0. It matches [ErrHeld].
 type HeldError struct {
 	// Name is the lock name, including the namespace.
 	Name string
@@ -71,10 +71,14 @@ type HeldError struct {
 	// SameClient reports that Holder has this client's name, which suggests a self-deadlock: locks are not
 	// reentrant.
 	SameClient bool
+	Paused     string // the server's explanation if the lock's limit is 0
 }
 
 // Error names the lock and, if known, its holder or its reservation.
 func (e *HeldError) Error() string {
+	if e.Paused != "" {
+		return fmt.Sprintf("mortise: %q is %s", e.Name, e.Paused)
+	}
 	s := fmt.Sprintf("mortise: %q is held", e.Name)
 	reserved := e.Reservation != nil && e.Holder.ClientName == ""
 	if reserved {
@@ -244,6 +248,8 @@ func failureError(f *lockv1.Failure) error {
 			e.kind = ErrSessionEnded
 		case reason.ReservationEnded:
 			e.kind = ErrReservationEnded
+		case reason.NoLimit, reason.LimitMismatch:
+			e.kind = ErrInvalid
 		case reason.NotHolder:
 			e.kind = ErrDenied
 		case reason.StrictOnly:

@@ -72,8 +72,7 @@ type Grant struct {
 	// unused is set until work begins under a grant that has a minimum hold or a lock-delay; see use.
 	unused bool
 
-	claim   bool   // it is the claim of a reservation
-	permits uint32 // 0 unless the mode is Counted
+	claim bool // it is the claim of a reservation
 }
 
 // grantEnd is the state that signals the end of a grant. It is allocated on first

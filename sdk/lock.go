@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Permits requests Take permits from a counted lock (a semaphore) of capacity Of, where 1 <= Take <= Of <=
-// [MaxPermits]. The first acquire sets the capacity until the lock is free again, so all clients must use the
-// same Of.
+// Permits requests Take permits from a counted lock (a semaphore). The lock's limit is that of the cluster's setting
+// for the name; see docs/use/limits.md. Of is optional, and is the limit if no setting matches. All clients must then
+// pass the same Of. Neither number may exceed [MaxPermits].
 type Permits struct{ Take, Of int }
 
 // Lock is like [Client.Lock], but the grant belongs to s.
@@ -59,7 +59,7 @@ func (s *Session) Do(
 // wait, not the grant. A waiter rejoins the back of the queue if its lease expires.
 //
 // Locks are not reentrant. If ctx descends from that of a [Grant.Do] or [Client.Campaign] of this client whose hold
-// conflicts with the request, Lock returns [ErrInvalid]. Any other second Lock of a name waits for the first.
+// has a conflicting mode, Lock returns [ErrInvalid]. Any other second Lock of a name waits for the first.
 //
 // name must be non-empty UTF-8 without control characters, at most [MaxNameBytes] long including the
 // namespace.
@@ -241,9 +241,9 @@ func (s *Session) acquire(
 	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), Options: set.hold, MaxHold: set.maxHold,
 		Wait: w.wait, Warn: set.onSuspect != nil, AwaitUse: true}
 	if w.mode == Counted {
-		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
-			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (got %d of %d)",
-				ErrInvalid, MaxPermits, w.permits.Take, w.permits.Of))
+		if p := w.permits; p.Take < 1 || p.Take > cmp.Or(p.Of, MaxPermits) || p.Of > MaxPermits {
+			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d, or omit Of (got %+v)",
+				ErrInvalid, MaxPermits, p))
 		}
 		req.Permits, req.Limit = uint32(w.permits.Take), uint32(w.permits.Of)
 	}
@@ -261,7 +261,7 @@ func (s *Session) acquire(
 		limited, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
 		defer cancel()
 		ctx = limited
-	} else if nested, err := s.c.checkNesting(ctx, full, set.tier, w); err != nil {
+	} else if nested, err := s.c.checkNesting(ctx, full, set.tier, w.mode); err != nil {
 		return nil, err
 	} else if nested {
 		set.onQueued = chain(s.c.waits.nestedWait, set.onQueued)
@@ -286,7 +286,7 @@ func (s *Session) acquireStrict(
 ) (*Grant, error) {
 	call := newAcquireCall(set)
 	g := &Grant{
-		s: s, name: req.Name, mode: Mode(req.Mode), permits: req.Permits, onSuspect: set.onSuspect,
+		s: s, name: req.Name, mode: Mode(req.Mode), onSuspect: set.onSuspect,
 		suspender: suspender, call: call, claim: set.hold.GetClaim() != 0,
 		unused: set.hold.GetMinHoldMs() > 0 || set.hold.GetLockDelayMs() > 0,
 	}
@@ -336,7 +336,7 @@ func (g *Grant) await(ctx context.Context, call *acquireCall, onQueued func(Queu
 			q := call.queued
 			g.s.mu.Unlock()
 			g.notifyQueued(ctx, call, onQueued,
-				Queued{Name: g.name, Position: int(q.Position), Holder: firstHolder(q.Holders)})
+				Queued{Name: g.name, Position: int(q.Position), Holder: firstHolder(q.Holders), Paused: q.Paused})
 		case <-ctx.Done():
 			return nil, g.cancelAcquire(ctx, call)
 		}
@@ -379,7 +379,7 @@ func (g *Grant) acquireError(r *core.Result) error {
 
 func (g *Grant) heldError(r *core.Result) *HeldError {
 	own := slices.IndexFunc(r.Holders, func(h *lockv1.Holder) bool { return h.GetClient() == g.s.c.cfg.ClientName })
-	e := &HeldError{Name: g.name, Position: int(r.Position), SameClient: own >= 0}
+	e := &HeldError{Name: g.name, Position: int(r.Position), SameClient: own >= 0, Paused: r.Paused}
 	e.Stale = r.Kind == core.ResultQueued && !g.polls()
 	e.Holder, e.Reservation = firstHolder(r.Holders[max(own, 0):]), reservationFromProto(r.Reservation)
 	return e

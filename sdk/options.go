@@ -133,12 +133,13 @@ type Queued struct {
 	Position int
 	// Holder is one of the holders, or the zero value if the server reported none.
 	Holder Holder
+	Paused string // as in [HeldError]
 }
 
-// WithOnQueued calls fn when the acquire joins the lock's queue, and possibly again after an outage or a
-// migration. It does not track every change of position. fn runs on the acquiring goroutine, so the acquire
-// cannot return before fn does. A nil fn is ignored. [Fast] locks have no queue: fn is called once, with position 0,
-// when the acquire first finds the lock busy.
+// WithOnQueued calls fn when the acquire joins the lock's queue, and possibly again after an outage, a migration or a
+// change of Queued.Paused. It does not track every change of position. fn runs on the acquiring goroutine, so the
+// acquire cannot return before fn does. A nil fn is ignored. [Fast] locks have no queue: fn is called once, with
+// position 0, when the acquire first finds the lock busy.
 func WithOnQueued(fn func(Queued)) AcquireOption {
 	return acquireOption(func(s *acquireSettings) { s.onQueued = fn })
 }

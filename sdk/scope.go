@@ -22,17 +22,15 @@ func scopeOf(ctx context.Context) *scope {
 }
 
 // checkNesting reports whether a scope of ctx holds the given lock through this client. It returns an error if the
-// acquire cannot be granted before those scopes have ended.
-func (c *clientState) checkNesting(ctx context.Context, name string, tier Tier, w acquireKind) (nested bool, _ error) {
-	permits := w.permits.Take
+// acquire cannot be granted before those scopes have ended. Permits prove nothing: a setting may raise the limit.
+func (c *clientState) checkNesting(ctx context.Context, name string, tier Tier, mode Mode) (nested bool, _ error) {
 	for s := scopeOf(ctx); s != nil; s = s.outer {
 		g := s.grant
 		if g.s.c.clientState != c || g.name != name || g.Tier() != tier || g.cause() != nil {
 			continue
 		}
 		nested = true
-		permits += int(g.permits)
-		if g.mode == Exclusive || g.mode != w.mode || permits > w.permits.Of {
+		if g.mode == Exclusive || g.mode != mode {
 			return true, fmt.Errorf("%w: an enclosing Do or Campaign holds %q, and locks are not reentrant",
 				ErrInvalid, name)
 		}

@@ -567,7 +567,7 @@ func TestBadNamesAndOptions(t *testing.T) {
 				t.Errorf("%q: %v", name, err)
 			}
 		}
-		for _, p := range []Permits{{0, 1}, {2, 1}, {1, 0}, {-1, 3}} {
+		for _, p := range []Permits{{0, 1}, {2, 1}, {1, -1}, {-1, 3}} {
 			if _, err := a.Acquire(t.Context(), "x", p); !errors.Is(err, ErrInvalid) {
 				t.Errorf("%v: %v", p, err)
 			}

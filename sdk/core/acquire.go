@@ -73,6 +73,7 @@ type Acquire struct {
 	index    int32 // in lease.members
 	restarts int32
 	phase    phase
+	paused   bool // according to the latest ResultQueued
 	// unused means that the server may have confirmed the grant, although no work has begun under it. Only a Cancel may
 	// end such an acquire, because a Release or CloseSession would leave its minimum hold (K4).
 	unused bool
@@ -253,7 +254,10 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	r.SessionId, r.Name, r.Mode, r.Options = s.token, req.Name, req.Mode, req.Options
 	r.Seq, r.FirstIncompleteSeq, r.FirstAttempt = a.seq, s.acquires.firstIncomplete(), c.unresolved == 0
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
-		r.Permits, r.Limit = new(req.Permits), new(req.Limit)
+		r.Permits = new(req.Permits)
+	}
+	if req.Limit > 0 {
+		r.Limit = new(req.Limit)
 	}
 	if req.Wait && req.Options.GetClaim() == 0 {
 		m.waitMS = toMillis(s.cfg.renewInterval())
@@ -284,7 +288,8 @@ func (a acquireOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
 // onBusy ends a try. A claim cannot queue, so a claim that wants to wait tries again with a new seq (H8).
 func (a acquireOp) onBusy(r *lockv1.AcquireResponse) {
 	if !a.req.Wait || a.req.Options.GetClaim() == 0 {
-		a.report(Result{Kind: ResultBusy, Holders: r.GetHolders(), Reservation: r.GetReservation()})
+		a.report(Result{Kind: ResultBusy, Holders: r.GetHolders(), Reservation: r.GetReservation(),
+			Paused: r.GetPaused()})
 		a.cancel()
 		return
 	}
@@ -298,10 +303,10 @@ func (a acquireOp) onBusy(r *lockv1.AcquireResponse) {
 }
 
 func (a acquireOp) onQueued(c *call, at *attempt, r *lockv1.AcquireResponse, more bool) {
-	if a.lease.tag == "" {
-		a.report(Result{
-			Kind: ResultQueued, Seq: a.seq, Position: r.Position, Holders: r.Holders, Reservation: r.Reservation,
-		})
+	if paused := r.Paused != ""; a.lease.tag == "" || paused != a.paused {
+		a.paused = paused
+		a.report(Result{Kind: ResultQueued, Seq: a.seq, Position: r.Position, Holders: r.Holders,
+			Reservation: r.Reservation, Paused: r.Paused})
 	}
 	a.join(a.s.leases.received(r.Tag))
 	if more {

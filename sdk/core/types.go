@@ -45,7 +45,7 @@ type Request struct {
 	Options *lockv1.HoldOptions // may be nil; must not be modified after the call
 	Mode    lockv1.Mode
 	Permits uint32 // counted only
-	Limit   uint32 // counted only
+	Limit   uint32 // counted only; 0 omits it
 	// Wait makes the acquire queue for the lock, and outlast overload and quotas, until it is cancelled.
 	Wait bool
 	// Warn requests ResultSuspect.
@@ -176,6 +176,7 @@ type Result struct {
 	Loss      Loss
 	Position  uint64
 	Holders   []*lockv1.Holder
+	Paused    string // of a ResultBusy or ResultQueued, if the lock's limit is 0
 	Failure   *lockv1.Failure
 	Fast      fast.Result
 	Reply     *lockv1.Reply

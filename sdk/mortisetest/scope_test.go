@@ -228,7 +228,7 @@ func TestLocksAreNotReentrant(t *testing.T) {
 		"upgrade":          {read, lock, mortise.ErrInvalid},
 		"downgrade":        {lock, read, mortise.ErrInvalid},
 		"fast":             {fast, fast, mortise.ErrInvalid},
-		"too many permits": {take(2), take(2), mortise.ErrInvalid},
+		"too many permits": {take(2), take(2), mortise.ErrHeld},
 		"try":              {lock, try, mortise.ErrHeld},
 		"shared":           {read, read, nil},
 		"other tier":       {lock, fast, nil},

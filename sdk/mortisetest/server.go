@@ -10,8 +10,7 @@
 // [testing/synctest] bubble, where waiting for a TTL or a lock-delay takes no real time.
 //
 // The server models all lock modes, queues, leases, lock-delays, minimum holds, reservations, watches, elections and
-// both tiers. It has no access control, quotas or size limits, and does not reject a semaphore acquire whose capacity
-// differs from that of the holders.
+// both tiers. It has no access control, quotas or size limits.
 package mortisetest
 
 import (
@@ -150,4 +149,9 @@ func (s *Server) Heal(clientName string) {
 // asynchronously, with [mortise.LostForced].
 func (s *Server) ForceRelease(lockName string) {
 	s.service.With(func(m *memservice.Model, now memservice.Time) { m.Force(lockName, now) })
+}
+
+// SetLimit gives an idle counted lock a limit of at least 1, as an admin would. lockName includes the namespace.
+func (s *Server) SetLimit(lockName string, limit uint32) {
+	s.service.With(func(m *memservice.Model, _ memservice.Time) { m.Limits[lockName] = limit })
 }

@@ -206,3 +206,18 @@ func TestConnect(t *testing.T) {
 		}
 	})
 }
+
+func TestSetLimit(t *testing.T) {
+	inBubble(t, "export", func(t *testing.T, s *mortisetest.Server, c *mortise.Client) {
+		try := func(p mortise.Permits) error { return errorOf(c.TryAcquire(t.Context(), "export", p)) }
+		err := try(mortise.Permits{Take: 1})
+		if !errors.Is(err, mortise.ErrInvalid) || mortise.Reason(err) != "NO_LIMIT" {
+			t.Errorf("without a limit: %v", err)
+		}
+		s.SetLimit("export", 3)
+		wantError(t, try(mortise.Permits{Take: 4}), mortise.ErrInvalid)
+		wantError(t, try(mortise.Permits{Take: 2}), nil)
+		wantError(t, try(mortise.Permits{Take: 1, Of: 1}), nil)
+		wantError(t, try(mortise.Permits{Take: 1, Of: 9}), mortise.ErrHeld)
+	})
+}

@@ -190,7 +190,7 @@ func (c *goCall) run(ctx context.Context) (err error) {
 		c.result.Running, err = on.grant.SetMinHold(ctx, c.Duration.duration())
 		return err
 	case opScope:
-		if c.Handle != "" {
+		if c.Handle != "" || c.Mode != "" {
 			if err := c.lock(ctx); err != nil {
 				return err
 			}
@@ -297,8 +297,12 @@ func (c *goCall) lock(ctx context.Context) error {
 	case "shared":
 		lock = c.on.client.RLock
 	case "counted":
+		acquire := c.on.client.Acquire
+		if c.Try {
+			acquire = c.on.client.TryAcquire
+		}
 		lock = func(ctx context.Context, name string, opts ...mortise.AcquireOption) (*mortise.Grant, error) {
-			return c.on.client.Acquire(ctx, name, mortise.Permits{Take: 1, Of: c.Limit}, opts...)
+			return acquire(ctx, name, mortise.Permits{Take: max(c.Permits, 1), Of: c.Limit}, opts...)
 		}
 	}
 	g, err := lock(ctx, cmp.Or(c.Handle, c.Name), c.options()...)

@@ -89,6 +89,15 @@ var contract = []scenario{
 	{"a try of lock-any needs no room in a quota of waiters", strictOnly(tryAnyAtWaitersQuota)},
 	{"a fenced write that fails after a loss reports the loss", strictOnly(fenceReportsLoss)},
 
+	// Limits of counted locks. The steps are in contract_limits_linux_test.go.
+	{"a counted acquire without a limit needs a setting", strictOnly(omittedLimit)},
+	{"a raised limit admits a waiter", strictOnly(raiseAdmitsWaiter)},
+	{"a limit of 0 is explained by a try and by a timeout", strictOnly(pauseIsExplained)},
+	{"a timeout explains only a pause that still lasts", strictOnly(pauseChangesDuringWait)},
+	{"a lowered limit rejects a large waiter, and costs no lock", strictOnly(loweredLimitRejectsWaiter)},
+	{"a nested counted acquire follows the setting, and warns if it waits", strictOnly(nestedPermits)},
+	{"a pattern of limits leaves a group's members alone", strictOnly(patternSkipsMembers)},
+
 	// Sets of names. The steps are in contract_sets_linux_test.go.
 	{"lock-all takes 1,000 free names in ten round trips", strictOnly(lockAllRoundTrips)},
 	{"lock-all holds no later name while it waits, and leaves no minimum hold there", strictOnly(lockAllKeepsPrefix)},

@@ -92,8 +92,9 @@ type request struct {
 	Name       string   `json:"name"`
 	Names      []string `json:"names,omitempty"`
 	Partitions int      `json:"partitions,omitempty"`
-	Mode       string   `json:"mode,omitempty"`  // of opLock: "shared", or "counted" for one permit
-	Limit      int      `json:"limit,omitempty"` // of a counted lock
+	Mode       string   `json:"mode,omitempty"`    // of opLock and opScope: "shared" or "counted"
+	Permits    int      `json:"permits,omitempty"` // of a counted lock; 0 means 1
+	Limit      int      `json:"limit,omitempty"`   // of a counted lock; 0 omits it
 	Try        bool     `json:"try,omitempty"`
 	Timeout    millis   `json:"timeout_ms,omitempty"`
 	FastTTL    millis   `json:"fast_ttl_ms,omitempty"` // selects the fast tier

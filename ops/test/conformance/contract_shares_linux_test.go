@@ -159,9 +159,7 @@ func shareAwaitsOtherCount(t *trial) {
 func shareIgnoresChangedLimit(t *trial) {
 	old := t.worker(request{Partitions: 4})
 	t.awaitShares(old)
-	change := &lockv1.SetLimitRequest{Name: t.name + "/members", Limit: new(uint32(5)), Reason: "test"}
-	_, err := t.locks.SetLimit(t.test.Context(), change)
-	t.require(err == nil, "set the limit: %v", err)
+	t.setLimit(t.name+"/members", 5)
 	next := t.worker(request{Partitions: 6})
 	for range 20 {
 		next.keepsWaiting(settleTime / 10)
@@ -169,6 +167,9 @@ func shareIgnoresChangedLimit(t *trial) {
 			"workers with different numbers of partitions run together")
 	}
 	old.stop()
+	_, err := t.locks.SetLimit(t.test.Context(),
+		&lockv1.SetLimitRequest{Name: t.name + "/members", Remove: true, Reason: "test"})
+	t.require(err == nil, "remove the limit: %v", err)
 	t.awaitShares(next)
 }
 

@@ -7,6 +7,7 @@
 package memservice
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -25,6 +26,7 @@ type Time = time.Duration
 type Model struct {
 	// Reject, if set, rejects a call by returning a failure.
 	Reject func(*lockv1.Call) *lockv1.Failure
+	Limits map[string]uint32 // the settings by lock name, each at least 1
 
 	shards uint32
 	now    Time
@@ -59,7 +61,7 @@ func New(shards uint32) *Model {
 	return &Model{
 		shards: shards, sessions: map[string]*session{}, fastLocks: map[string]fastLock{},
 		moves: map[string]uint32{}, delayed: map[string]Time{}, minHolds: map[string]minHold{},
-		preserved: map[string]bool{},
+		preserved: map[string]bool{}, Limits: map[string]uint32{},
 	}
 }
 
@@ -116,7 +118,7 @@ func (m *Model) grantable(w *acquire) bool {
 		}
 		used += h.GetPermits()
 	}
-	return w.Mode != lockv1.Mode_MODE_COUNTED || used <= w.GetLimit()
+	return w.Mode != lockv1.Mode_MODE_COUNTED || used <= cmp.Or(m.Limits[w.Name], w.GetLimit())
 }
 
 // grantWaits grants every wait that can be granted, and then reports all changes to the watches.
@@ -269,7 +271,7 @@ func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 		Reservation: m.reservation(name),
 	}
 	for _, h := range m.holds(name) {
-		d.Mode, d.Limit = h.Mode, h.GetLimit()
+		d.Mode, d.Limit = h.Mode, cmp.Or(m.Limits[name], h.GetLimit())
 		d.Version += fmt.Sprint(".", h.token)
 	}
 	if r := d.Reservation; r != nil {

@@ -115,12 +115,14 @@ func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
 	m.respond(a)
 }
 
-// checkLimit returns the rejection of a counted acquire whose lock is in use with another limit, or nil.
+// checkLimit returns the rejection of a counted acquire that does not fit its lock's limit, or nil.
 func (m *Model) checkLimit(r *lockv1.AcquireRequest) *lockv1.Failure {
-	for _, h := range m.holds(r.Name) {
-		if r.Mode == lockv1.Mode_MODE_COUNTED && h.Mode == r.Mode && h.GetLimit() != r.GetLimit() {
-			return failure(codes.FailedPrecondition, reason.LimitMismatch)
-		}
+	differs := func(h *acquire) bool { return h.Mode == r.Mode && h.GetLimit() != r.GetLimit() }
+	switch set := m.Limits[r.Name]; {
+	case r.Mode == lockv1.Mode_MODE_COUNTED && set == 0 && r.Limit == nil:
+		return failure(codes.FailedPrecondition, reason.NoLimit)
+	case set == 0 && slices.ContainsFunc(m.holds(r.Name), differs), set > 0 && r.GetPermits() > set:
+		return failure(codes.FailedPrecondition, reason.LimitMismatch)
 	}
 	return nil
 }

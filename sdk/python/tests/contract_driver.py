@@ -90,7 +90,7 @@ class BaseCall:
             self.options.update(tier="fast", ttl=self.options.pop("fast_ttl"))
         if request.get("try"):
             self.options["timeout"] = 0
-        self.options.update({key: request[key] for key in ("mode", "limit") if key in request})
+        self.options.update({key: request[key] for key in ("mode", "permits", "limit") if key in request})
         self.client = self.grant = self.db = None
         self.cancelled = False
         self.result = {"outcome": "ok", "late_items": 0}

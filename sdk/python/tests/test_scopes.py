@@ -248,7 +248,7 @@ def test_campaign_continues_if_a_task_group_reports_the_loss(name, max_suspend, 
 def test_nested_acquire_fails_at_once(rig, name):
     async def test():
         lock = rig.client.lock
-        for options in ({}, {"tier": "fast", "ttl": 600}, {"mode": "counted", "permits": 2, "limit": 3}):
+        for options in ({}, {"tier": "fast", "ttl": 600}):
             async with block(await call(lock, name, **options)):
                 with pytest.raises(mortise.InvalidError, match="not reentrant"):
                     await call(lock, name, timeout=5, **options)

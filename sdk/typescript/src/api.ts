@@ -65,7 +65,7 @@ export interface Responses {
   CloseSession: object;
   Acquire:
     | (Reserved & { granted: true; token: number; lease_for_ms: number; tag?: string })
-    | (Reserved & { granted: false; queued?: boolean; holder: string; value?: string; tag?: string });
+    | (Reserved & { granted: false; queued?: boolean; holder: string; value?: string; tag?: string; paused?: string });
   Extend: { lease_for_ms: number };
   Release: object;
   Cancel: object;

@@ -50,7 +50,7 @@ const reserveRemedy =
 type Options = LockOptions & ReservationFields;
 
 function heldError(name: string, response: Responses["Acquire"] & { granted: false }): HeldError {
-  return new HeldError(name, response.holder, response.value ?? "", reserved(response).reservation);
+  return new HeldError(name, response.holder, response.value ?? "", reserved(response).reservation, response.paused);
 }
 
 /** Reports whether an acquire has ended in the service, and must start again under a new identity (H8). */

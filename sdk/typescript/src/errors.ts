@@ -65,8 +65,9 @@ export class HeldError extends MortiseError {
     readonly holder: string,
     readonly value: string,
     readonly reservation?: Reservation,
+    paused?: string,
   ) {
-    super(`lock "${lock}" is ${busyState(holder, reservation)}`);
+    super(`lock "${lock}" is ${paused ?? busyState(holder, reservation)}`);
   }
 }
 

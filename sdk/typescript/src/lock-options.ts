@@ -17,7 +17,7 @@ export interface LockOptions {
   mode?: Mode;
   /** For mode "counted": the permits to take. Default: 1. */
   permits?: number;
-  /** For mode "counted": the semaphore's capacity. */
+  /** For mode "counted": the limit if no setting of the cluster matches the name. See docs/use/limits.md. */
   limit?: number;
   /** A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict". */
   tier?: Tier;

@@ -27,6 +27,7 @@ interface Request {
   partitions?: number;
   failing?: number[];
   mode?: "shared" | "counted";
+  permits?: number;
   limit?: number;
   try?: boolean;
   timeout_ms?: number;
@@ -229,6 +230,7 @@ class Call {
     return {
       timeoutMs: r.try ? 0 : r.timeout_ms,
       mode: r.mode,
+      permits: r.permits,
       limit: r.limit,
       tier: r.fast_ttl_ms ? "fast" : "strict",
       ttlMs: r.fast_ttl_ms,

@@ -61,7 +61,8 @@ class LockOptions(TypedDict, total=False):
         timeout: The limit of the whole call. 0 does not queue, and takes at most request_timeout. The default waits
             without limit, also while the service is unavailable or has not started yet.
         mode: Default: "exclusive".
-        permits, limit: For mode "counted": the permits to take (default 1), and the semaphore's capacity.
+        permits: For mode "counted": the permits to take. Default: 1.
+        limit: For mode "counted": the limit if no setting of the cluster matches the name. See docs/use/limits.md.
         tier: A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict".
         ttl: The lease of a fast lock, 0.1 to 600. Default: 8.
         lock_delay: How long the lock stays unavailable if its lease is lost or max_hold is reached, at most 60.

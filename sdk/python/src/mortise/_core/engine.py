@@ -16,7 +16,7 @@ from .acquire import AcquireCall, PendingAcquire
 from .call import Call
 from .failover import HEDGE_DELAY
 from .hold import Group, Hold, lease_end
-from .lease import FastLease, Lease, Leases, conflicts, count_permits
+from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
 from .transport import Json, Transport, is_transient
@@ -167,14 +167,16 @@ class Engine:
             raise InvalidError(f"locks are not reentrant, and an enclosing block of the caller holds {own[0]!r}")
 
     def _is_enclosed(self, name: str, options: LockOptions, owner: object) -> bool:
-        # The totals come first, so that the many holders of a shared lock or semaphore do not each visit the others.
-        if options.get("timeout") == 0 or not conflicts(options, self.leases.permits_by_name.get(name, {})):
+        def conflicts(hold: Hold) -> bool:
+            """Compare only the modes. Permits prove nothing, because a setting may raise the limit."""
+            return mode == "exclusive" or hold.options.get("mode") != mode
+
+        # The strict holds of a lock have one mode, so the many holders of a shared lock need not each visit the others.
+        mode, first = options.get("mode", "exclusive"), next(iter(self.leases.holds_by_name.get(name, ())), None)
+        if options.get("timeout") == 0 or first is None or not conflicts(first):
             return False
-        enclosing: dict[str, int] = {}
-        for hold in self._holds_of_owner(owner, name, options.get("tier", "strict")):
-            if hold.scoped:
-                count_permits(enclosing, hold, 1)
-        return conflicts(options, enclosing)
+        own = self._holds_of_owner(owner, name, options.get("tier", "strict"))
+        return any(hold.scoped and conflicts(hold) for hold in own)
 
     def _holds_of_owner(self, owner: object, name: str, tier: str) -> list[Hold]:
         holds = () if owner is None else self.leases.holds_by_name.get(name, ())
@@ -361,6 +363,7 @@ class Engine:
         state, reservation = f"held by {holder!r}" if holder else "held", reservation_of(response)
         if reservation and not holder:
             state = f"reserved by {reservation.client!r} for another {math.ceil(reservation.remaining)} s"
+        state = response.get("paused", state)
         wait.busy = HeldError(f"lock {name!r} is {state}", holder, response.get("value", ""), reservation)
         return wait.busy
 

@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 from .._errors import DeniedError, MortiseError, QuotaError
-from .._options import LockOptions
 from .call import Call
 from .failover import Gateway
 from .hold import Hold, lease_end
@@ -26,30 +25,12 @@ _CAPACITY = 1_000_000_000  # for the load of a client's holds (H22)
 _Handler = Callable[[Attempt], Coroutine[Any, Any, None]]
 
 
-def count_permits(by_mode: dict[str, int], hold: Hold, sign: int) -> None:
-    """Add or subtract the permits of a hold. A mode without permits has no entry."""
-    mode = hold.options.get("mode") or "exclusive"
-    by_mode[mode] = by_mode.get(mode, 0) + sign * (hold.options.get("permits") or 1)
-    if not by_mode[mode]:
-        del by_mode[mode]
-
-
-def conflicts(options: LockOptions, held: dict[str, int]) -> bool:
-    """Return whether the permits that are held, by mode, keep an acquire of their lock from being granted."""
-    mode = options.get("mode", "exclusive")
-    if any(mode == "exclusive" or other != mode for other in held):
-        return True
-    taken = sum(held.values())
-    return taken > 0 and taken + (options.get("permits") or 1) > (options.get("limit") or math.inf)
-
-
 class Leases:
     """The leases of a client that are being renewed. Each fast lock has one, so no call may iterate over them."""
 
     def __init__(self) -> None:
         self.running: dict[Lease, None] = {}
         self.holds_by_name: dict[str, dict[Hold, None]] = {}
-        self.permits_by_name: dict[str, dict[str, int]] = {}  # the permits of those holds, by mode
         self.load = 0
         self.draining = Flag()  # the application waits for the cleanup, so no cancel is postponed (H9)
 
@@ -111,7 +92,6 @@ class Lease(ABC):
         self.holds[hold] = None
         self._leases.load += self.load_per_hold
         self._leases.holds_by_name.setdefault(hold.name, {})[hold] = None
-        count_permits(self._leases.permits_by_name.setdefault(hold.name, {}), hold, 1)
         timers = self._next_check, self._renewer.renew_by
         self._check(hold)
         if timers != (self._next_check, self._renewer.renew_by):
@@ -128,9 +108,8 @@ class Lease(ABC):
         by_name = self._leases.holds_by_name
         del self.holds[hold], by_name[hold.name][hold]
         self._leases.load -= self.load_per_hold
-        count_permits(self._leases.permits_by_name[hold.name], hold, -1)
         if not by_name[hold.name]:
-            del by_name[hold.name], self._leases.permits_by_name[hold.name]
+            del by_name[hold.name]
         self._renewer.missing.pop(hold, None)
 
     def must_name(self, hold: Hold) -> bool:

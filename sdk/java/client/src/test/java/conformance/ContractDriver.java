@@ -281,9 +281,11 @@ public final class ContractDriver {
 
     private LockOptions options() {
         Duration fastTtl = duration("fast_ttl_ms");
+        int permits = (int) Math.max(request.number("permits"), 1);
+        int limit = (int) request.number("limit");
         LockOptions options = switch (request.string("mode")) {
             case "shared" -> LockOptions.shared();
-            case "counted" -> LockOptions.counted(1, (int) request.number("limit"));
+            case "counted" -> limit == 0 ? LockOptions.counted(permits) : LockOptions.counted(permits, limit);
             default -> fastTtl.isZero() ? LockOptions.exclusive() : LockOptions.fast(fastTtl);
         };
         options = options.withLockDelay(duration("lock_delay_ms")).withMaxSuspend(duration("max_suspend_ms"));

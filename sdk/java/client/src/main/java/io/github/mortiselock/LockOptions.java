@@ -50,14 +50,24 @@ public final class LockOptions {
     }
 
     /**
-     * Returns the options of a semaphore.
+     * Returns the options of a semaphore whose limit is a setting of the cluster. See docs/use/limits.md.
      *
      * @param permits the permits to take, at least 1
-     * @param limit the semaphore's capacity, on which all its users must agree
+     */
+    public static LockOptions counted(int permits) {
+        Arguments.require(permits >= 1, "permits must be at least 1", permits);
+        return of(Mode.COUNTED).with("permits", permits);
+    }
+
+    /**
+     * Returns the options of a semaphore that needs no setting.
+     *
+     * @param permits the permits to take, at least 1
+     * @param limit the limit if no setting matches the name, on which all users must then agree
      */
     public static LockOptions counted(int permits, int limit) {
         Arguments.require(permits >= 1 && permits <= limit, "permits must be 1 to the limit of " + limit, permits);
-        return of(Mode.COUNTED).with("permits", permits).with("limit", limit);
+        return counted(permits).with("limit", limit);
     }
 
     /**
@@ -174,17 +184,9 @@ public final class LockOptions {
         return fields.containsKey("tier") ? Tier.FAST : Tier.STRICT;
     }
 
-    /** Reports whether an acquire with these options cannot be granted beside some holds of the same lock. */
+    /** Reports whether some holds of the lock exclude this mode. Permits prove nothing: a limit may be raised. */
     boolean conflictsWith(List<LockOptions> held) {
-        if (held.stream().anyMatch(other -> other.mode != mode || other.mode == Mode.EXCLUSIVE)) {
-            return true;
-        }
-        return mode == Mode.COUNTED
-                && permits() + held.stream().mapToLong(LockOptions::permits).sum() > (Integer) fields.get("limit");
-    }
-
-    private int permits() {
-        return (Integer) fields.get("permits");
+        return held.stream().anyMatch(other -> other.mode != mode || other.mode == Mode.EXCLUSIVE);
     }
 
     /** Returns the timeout in nanoseconds. */

@@ -293,8 +293,8 @@ public final class MortiseClient implements AutoCloseable {
     /** Starts an acquire. Unless its future goes to the application, the caller must call {@link Grant#use}. */
     PendingGrant acquire(String name, LockOptions options, long defaultTimeout, boolean forApplication) {
         Request request = options.request(name, defaultTimeout, maxSuspend);
-        Hook.Trace trace =
-                observer.start(new Hook.AcquireInfo(name, options.mode(), options.tier(), request.timeout() > 0));
+        Hook.AcquireInfo info = new Hook.AcquireInfo(name, options.mode(), options.tier(), request.timeout() > 0);
+        Hook.Trace trace = observer.start(info, owners.warningOfOwnPermits(info));
         PendingGrant pending = new PendingGrant();
         if (request.timeout() > 0) {
             try {

@@ -29,9 +29,9 @@ final class Observer {
         events = new ThreadPoolExecutor(0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), threads);
     }
 
-    /** Calls the hooks, and returns a trace for the core, which only queues its events. */
-    Trace start(Hook.AcquireInfo info) {
-        if (hooks.isEmpty()) {
+    /** Calls the hooks, and returns a trace for the core, which only queues the events. The trace own gets them too. */
+    Trace start(Hook.AcquireInfo info, Trace own) {
+        if (hooks.isEmpty() && own == Trace.NONE) {
             return Trace.NONE;
         }
         // Whole acquires are skipped, so that each observed grant also has its end.
@@ -43,6 +43,7 @@ final class Observer {
             return Trace.NONE;
         }
         QueuedTrace queued = new QueuedTrace();
+        queued.traces.add(own);
         for (Hook hook : hooks) {
             Faults.isolate(() -> queued.traces.add(Objects.requireNonNullElse(hook.start(info), Trace.NONE)));
         }

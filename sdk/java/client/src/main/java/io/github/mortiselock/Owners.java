@@ -63,6 +63,21 @@ final class Owners {
         return owner != null && (owner.scope || owner.thread != closer && owner.thread.isAlive());
     }
 
+    /** Returns a trace that warns if a counted acquire queues while the calling thread holds permits of its lock. */
+    Hook.Trace warningOfOwnPermits(Hook.AcquireInfo info) {
+        Use use = new Use(info.name(), Thread.currentThread());
+        if (info.mode() != Mode.COUNTED || engine.get(core -> ownersOf(use, Tier.STRICT)).isEmpty()) {
+            return Hook.Trace.NONE;
+        }
+        return new Hook.Trace() {
+            @Override
+            public void queued(String holder) {
+                engine.log(Level.WARNING, "the thread " + use.thread.getName() + " waits for " + use.name
+                        + ", of which it holds permits, and locks are not reentrant", null);
+            }
+        };
+    }
+
     /** Throws an InvalidRequestException if the scopes of the calling thread leave too few names of a pool. */
     void checkReentry(Pool pool) {
         Thread thread = Thread.currentThread();

@@ -122,9 +122,6 @@ class ScopeTest extends ServerTest {
             return null;
         });
         assertTrue(other.get());
-        LockOptions half = LockOptions.counted(1, 2);
-        client.withLock("nest/pool", half, first -> client.withLock("nest/pool", half, second ->
-                assertThrows(InvalidRequestException.class, () -> client.lock("nest/pool", half))));
     }
 
     @Test

@@ -252,7 +252,9 @@ final class Acquire implements Core.Operation, Call.Source {
         String holder = busy.string("holder");
         String state = holder.isEmpty() ? "held" : "held by " + holder;
         Reservation reservation = Reservations.of(busy).orElse(null);
-        if (reservation != null && holder.isEmpty()) {
+        if (!busy.string("paused").isEmpty()) {
+            state = busy.string("paused");
+        } else if (reservation != null && holder.isEmpty()) {
             long seconds = reservation.remaining().plusMillis(999).toSeconds();
             state = "reserved by " + reservation.client() + " for another " + seconds + " s";
         }
