@@ -121,7 +121,7 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 		take = s.client.TryClaim
 	case r.handle != "":
 		take = s.client.Claim
-	case r.permits.Of > 0:
+	case r.permits.Take > 0:
 		counted := s.client.Acquire
 		if r.try {
 			counted = s.client.TryAcquire
@@ -240,7 +240,8 @@ func (f *acquireFlags) add(c *cobra.Command) {
 	f.addWait(c)
 	fl := c.Flags()
 	fl.BoolVar(&f.shared, "shared", false, "acquire in shared mode")
-	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
+	fl.StringVar(&f.permits, "permits", "",
+		"take this many permits of a counted lock; 2/10 also passes a limit of 10")
 	cli.Bounded(c, &f.lockDelay, "lock-delay", 0, 0,
 		"keep the lock unavailable for this long after it is lost, such as 5s")
 	fl.DurationVar(&f.minHold, "min-hold", 0,
@@ -297,12 +298,12 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 		r.fastTTL = f.ttl
 	}
 	if f.permits != "" {
-		take, of, ok := strings.Cut(f.permits, "/")
+		take, of, hasLimit := strings.Cut(f.permits, "/")
 		t, err1 := textfile.Int(take)
 		n, err2 := textfile.Int(of)
-		if !ok || err1 != nil || err2 != nil || t < 1 || n < t {
-			return r, cli.Usagef(hint("--permits 2/10"), "--permits must be TAKE/OF with 1 <= TAKE <= OF, got %q",
-				f.permits)
+		if err1 != nil || t < 1 || max(t, n) > mortise.MaxPermits || hasLimit && (err2 != nil || n < t) {
+			return r, cli.Usagef(hint("--permits 1"),
+				"--permits must be TAKE or TAKE/OF with 1 <= TAKE <= OF <= %d, got %q", mortise.MaxPermits, f.permits)
 		}
 		r.permits = mortise.Permits{Take: int(t), Of: int(n)}
 	}
@@ -330,12 +331,15 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	defer stopWait()
 	var nested error
 	warnOfNestedPool := sync.OnceFunc(func() { a.warnOfNestedPool(f, r) })
+	var reportPause sync.Once
 	r.queued = func(q mortise.Queued) {
 		switch {
+		case q.Paused != "":
+			reportPause.Do(func() { a.Logf("waiting for %s, which is %s", q.Name, q.Paused) })
 		case r.any:
 			warnOfNestedPool()
 			q.Name, q.Position = f.subject(r.name), callersAhead(q)
-		case waitsForItself(a.Environ, r, q):
+		case a.waitsForItself(wait, r, q):
 			nested = cli.Usagef(f.tier.ShowCommand(q.Name),
 				"an enclosing 'lock run' holds %s, and locks are not reentrant", q.Name)
 			stopWait()
@@ -425,7 +429,9 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 	switch {
 	case errors.As(err, &held), errors.Is(err, mortise.ErrHeld):
 		e.Kind, e.Code = cli.NotAcquired, f.busyCode
-		if f.any && f.timeout > 0 { // the holder may be that of the pool's own locks
+		if held != nil && held.Paused != "" {
+			e.Err = fmt.Errorf("lock %s is %s", name, held.Paused)
+		} else if f.any && f.timeout > 0 { // the holder may be that of the pool's own locks
 			e.Err = fmt.Errorf("lock %s was not acquired within %v", f.subject(name), f.timeout)
 		} else if f.count > 1 {
 			e.Err = fmt.Errorf("fewer than %d locks of the pool are free (%d names), or earlier callers are waiting",
@@ -452,6 +458,9 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		return lostError(name, "was lost", err, f.tier)
 	case mortise.Reason(err) == reason.NotHolder:
 		e.Kind, e.Next = cli.Denied, "use a credential of the identity that made the reservation"
+	case mortise.Reason(err) == reason.NoLimit:
+		e.Next = setLimitLine + cli.Operand(name) + " LIMIT"
+	case mortise.Reason(err) == reason.LimitMismatch: // unlike a usage error, it depends on the state of the lock
 	case errors.Is(err, mortise.ErrInvalid) && !errors.Is(err, mortise.ErrDenied): // a plaintext token matches both
 		e.Kind, e.Next = cli.Usage, "mortise help names" // the flags are already validated, so the name is at fault
 	case errors.Is(err, mortise.ErrWrongCluster):

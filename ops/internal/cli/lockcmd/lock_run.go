@@ -83,7 +83,7 @@ func newLockRun(a app) *cobra.Command {
 			mortise lock run account/7 account/9 -- ./transfer.sh
 			mortise lock run --any device/1 device/2 device/3 -- ./test.sh
 			mortise lock run --any --count 2 device/1 device/2 device/3 -- ./pair.sh
-			mortise lock run --permits 2/10 gpu -- ./train
+			mortise lock run --permits 2 gpu -- ./train
 			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
 			`Acquires the lock, runs the command without a shell, and releases the lock when the
 command and its background processes have exited. Without --try or --timeout, it waits
@@ -110,6 +110,7 @@ to its descendants halfway through --grace, and KILL to all at the deadline. Pro
 of other users (sudo) cannot be stopped. With --tier fast, a second command can start
 first, so use that tier only to avoid duplicate work.
 
+--permits needs a limit: see 'mortise lock set-limit --help'.
 docs/use/cli.md explains signals, background processes, outages and periodic jobs.
 ` + cli.ExitCodes(66, 69, 75, 77, 80, 125, 126, 127),
 		Args: func(cmd *cobra.Command, args []string) error {

@@ -1,10 +1,13 @@
 package lockcmd
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -73,12 +76,16 @@ func withEnclosingHolds(environ []string, added []hold) []string {
 
 // waitsForItself reports whether a holder of the requested lock is an enclosing run whose hold alone blocks the
 // request. Gateways do not reveal the token of a fast lock, so it is false in that tier.
-func waitsForItself(environ []string, r lockRequest, q mortise.Queued) bool {
+func (a app) waitsForItself(ctx context.Context, r lockRequest, q mortise.Queued) bool {
 	switch holder := q.Holder; {
-	case !slices.Contains(enclosingHolds(environ), hold{q.Name, holder.Token}.line()):
+	case !slices.Contains(enclosingHolds(a.Environ), hold{q.Name, holder.Token}.line()):
 		return false
 	case holder.Mode == mortise.Counted:
-		return holder.Permits+r.permits.Take > r.permits.Of
+		// A setting may override the limit of the request. A caller that cannot read the limit keeps waiting.
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		lock, _ := a.Locks.Describe(ctx, &lockv1.DescribeRequest{Name: q.Name})
+		return lock.GetLimit() > 0 && holder.Permits+r.permits.Take > int(lock.Limit)
 	default:
 		return holder.Mode != mortise.Shared || !r.shared
 	}
