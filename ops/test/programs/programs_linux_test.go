@@ -31,7 +31,7 @@ var parts = []part{
 	{name: "guides", pkg: "e2e/guides", tests: []string{
 		"TestReadme", "TestTutorial", "TestRegionFailoverGuide", "TestGoGuide", "TestGoGuideRidesOutAnOutage",
 		"TestDemo", "TestPayoutExample", "TestCronExample", "TestControllerExample", "TestCacheExample",
-		"TestOtelExample", "TestGuideTakeOver", "TestGuideSemaphoreRollout",
+		"TestOtelExample", "TestGuideTakeOver",
 	}},
 	{name: "sets", pkg: "e2e/guides", tests: []string{
 		"TestSetsGuideTransfer", "TestSetsGuidePool", "TestSetsGuideConsumer",

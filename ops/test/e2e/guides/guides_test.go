@@ -39,7 +39,8 @@ var guides = map[string][]string{
 		"README.md", "docs/use/http-api.md", "ops/examples/http/README.md", "docs/use/cli.md",
 		"docs/reference/fence-sql.md", "docs/operate/kubernetes.md",
 		"docs/operate/runbook.md", "docs/tutorial.md", "ops/examples/standby/README.md", "docs/use/reservations.md",
-		setsGuide, // see sets_test.go
+		setsGuide,   // see sets_test.go
+		limitsGuide, // see limits_test.go
 	},
 }
 

@@ -38,7 +38,3 @@ func runSection(t *testing.T, doc, section string) {
 func TestGuideTakeOver(t *testing.T) {
 	runSection(t, "docs/use/reservations.md", "Taking over a reservation")
 }
-
-func TestGuideSemaphoreRollout(t *testing.T) {
-	runSection(t, "docs/use/cli.md", "Changing a semaphore's limit")
-}
