@@ -42,10 +42,9 @@ func (r *shardEnv) knowsLimits() bool { return r.mapGeneration >= r.m.LimitsGene
 // limitStamp returns the stamp for a command on a counted lock. A command must get its stamp when its entry is encoded,
 // so that the stamps of a term follow the order of the log (W27).
 func (r *shardEnv) limitStamp(name string) shard.LimitStamp {
-	s := shard.LimitStamp{Generation: r.permitLimits.Generation}
-	if r.knowsLimits() { // restored volumes of the meta shard can lack the newest change
-		s.Generation = max(s.Generation, r.m.LimitsGeneration())
-	}
+	// Restored volumes of the meta shard can lack the newest change, so a map that is as new as the shard's limits
+	// counts as having them. An older map gives a stale generation, but not 0, which a KindApplyLimit cannot encode.
+	s := shard.LimitStamp{Generation: max(r.permitLimits.Generation, min(r.m.LimitsGeneration(), r.mapGeneration))}
 	if setting := r.permitLimits.Table.Lookup(name); setting != nil && name != "" {
 		s.Matches, s.Limit = true, setting.Limit
 	}
