@@ -644,7 +644,7 @@ components:
       type: object
       required: [previous_limit, permits_held]
       properties:
-        previous_limit: {type: integer, description: 0 if no setting applied.}
+        previous_limit: {type: integer, description: "Of the previous setting, or else of the lock in use, or else 0."}
         permits_held: {type: integer, description: 0 for a pattern. May exceed a lowered limit.}
         previous: {$ref: "#/components/schemas/LimitSetting"}
         current: {$ref: "#/components/schemas/LimitSetting"}

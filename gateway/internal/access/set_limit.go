@@ -43,6 +43,10 @@ func (c call) setLimit(ctx context.Context) (proto.Message, error) {
 		}
 		return c.forward(ctx)
 	}
+	result := &lockv1.SetLimitResponse{Previous: limitIn(before, req.Name)}
+	if result.PreviousLimit = result.Previous.GetLimit(); result.Previous == nil {
+		result.PreviousLimit = c.describeLimited(ctx, req.Name).GetLimit()
+	}
 	resp, err := c.next(ctx, placementv1.PlacementService_ChangeSettings_FullMethodName, c.limitChange(req))
 	if err != nil {
 		return nil, explainLimitChange(err)
@@ -54,15 +58,21 @@ func (c call) setLimit(ctx context.Context) (proto.Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	result := &lockv1.SetLimitResponse{Previous: limitIn(before, req.Name), Current: limitIn(after, req.Name)}
-	result.PreviousLimit = result.Previous.GetLimit()
-	if limit.Stem(req.Name) == req.Name {
-		// The change is in force, so a failed read must not fail the call.
-		resp, _ := c.next(ctx, lockv1.LockService_Describe_FullMethodName, &lockv1.DescribeRequest{Name: req.Name})
-		lock, _ := resp.(*lockv1.DescribeResponse)
-		result.PermitsHeld = lock.GetPermitsHeld()
-	}
+	result.Current, result.PermitsHeld = limitIn(after, req.Name), c.describeLimited(ctx, req.Name).GetPermitsHeld()
 	return result, nil
+}
+
+// describeLimited returns the lock that a limit names, or nil for a pattern. It also returns nil if the shard is slow
+// to respond, because the lock only adds details to the response.
+func (c call) describeLimited(ctx context.Context, pattern string) *lockv1.DescribeResponse {
+	if limit.Stem(pattern) != pattern {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	resp, _ := c.next(ctx, lockv1.LockService_Describe_FullMethodName, &lockv1.DescribeRequest{Name: pattern})
+	lock, _ := resp.(*lockv1.DescribeResponse)
+	return lock
 }
 
 func checkSetLimit(req *lockv1.SetLimitRequest) *lockv1.Failure {

@@ -4490,8 +4490,8 @@ func (x *SetLimitRequest) GetRemove() bool {
 
 type SetLimitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The limit that applied to the name or pattern before, or 0 without one. It equals the new limit if the call was
-	// retried after it had taken effect.
+	// The previous setting's limit, or else the limit with which the named lock was in use, or else 0. It equals the new
+	// limit if the call was retried after it had taken effect.
 	PreviousLimit uint32 `protobuf:"varint,1,opt,name=previous_limit,json=previousLimit,proto3" json:"previous_limit,omitempty"`
 	// For a name: the permits in use after the change. They may exceed a lowered limit.
 	PermitsHeld uint32 `protobuf:"varint,2,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
