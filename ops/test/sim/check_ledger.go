@@ -71,7 +71,6 @@ type sentAcquire struct {
 
 // trackCall updates the ledger from an outgoing call.
 func (s *Session) trackCall(call *lockv1.Call) {
-	omitZeroLimit(call.GetAcquire())
 	if r := call.GetAcquire(); r.GetSeq() != 0 && !s.w.cfg.NoHistory {
 		if s.openAcquires[r.Seq] == nil {
 			s.openAcquires[r.Seq] = &sentAcquire{ledgerEntry: s.w.trackAcquire(s.Name, r.Name, r.Seq)}

@@ -158,13 +158,6 @@ func (r limitsRound) receive(reply *gwcore.Reply) {
 	r.done(ok && reply.Failure == nil && len(resp.PendingShards) == 0)
 }
 
-// omitZeroLimit removes the limit of 0 that the SDK core sends for a request without a limit. r may be nil.
-func omitZeroLimit(r *lockv1.AcquireRequest) {
-	if r != nil && r.GetLimit() == 0 {
-		r.Limit = nil
-	}
-}
-
 // isLimitRejection reports whether an acquire has failed because its lock has no limit or too low a limit.
 func isLimitRejection(f *lockv1.Failure) bool {
 	return reason.Of(f) == reason.NoLimit || reason.Of(f) == reason.LimitMismatch
