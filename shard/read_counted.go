@@ -40,13 +40,3 @@ func (m *Machine) ScanCounted(x *CountedScan, limit int, visit func(CountedLock)
 	}
 	return x.scanned+1 >= m.exts.End()
 }
-
-// MayBeCounted reports whether a lock is in use as a counted lock, or has no holder and no waiter.
-func (m *Machine) MayBeCounted(name string) bool {
-	h := m.findLock(name)
-	if h == none {
-		return true
-	}
-	v, _ := m.logicalLock(m.locks.At(h))
-	return v.mode == 0 || v.mode == Counted
-}

@@ -141,7 +141,7 @@ func (a *acquireCall) onEnded(e *nodev1.Ended) {
 	switch e.Reason {
 	case nodev1.EndReason_END_REASON_BUSY, nodev1.EndReason_END_REASON_WAIT_TIMEOUT:
 		a.respond(&lockv1.AcquireResponse{
-			Holders: e.Holders, Reservation: e.Reservation, Paused: e.Paused, Fenced: true,
+			Holders: e.Holders, Reservation: e.Reservation, Paused: a.paused(e.Paused), Fenced: true,
 		}, nil)
 	case nodev1.EndReason_END_REASON_CANCELLED:
 		a.fail(fail(codes.Aborted, reason.Cancelled, "", "",
@@ -194,9 +194,17 @@ func (a *acquireCall) postpone() {
 
 func (a *acquireCall) queuedResponse() *lockv1.AcquireResponse {
 	return &lockv1.AcquireResponse{
-		Queued: true, Tag: a.tag.String(), Fenced: true, Paused: a.waiting.GetPaused(),
+		Queued: true, Tag: a.tag.String(), Fenced: true, Paused: a.paused(a.waiting.GetPaused()),
 		Holders: a.waiting.GetHolders(), Position: a.waiting.GetPosition(), Reservation: a.waiting.GetReservation(),
 	}
+}
+
+// paused returns a shard's explanation of a limit of 0, if limits apply to the acquire.
+func (a *acquireCall) paused(text string) string {
+	if a.op.params.mode != lockv1.Mode_MODE_COUNTED {
+		return ""
+	}
+	return text
 }
 
 // repeat resends a queued acquire, which renews its registration (T9). The shard's response restarts the timer.
@@ -327,7 +335,9 @@ func (a *acquireCall) replaceWithCancel() *op {
 func (a *acquireCall) onCancelled() {
 	if a.queued {
 		w := a.waiting
-		a.respond(&lockv1.AcquireResponse{Holders: w.Holders, Reservation: w.Reservation, Fenced: true}, nil)
+		a.respond(&lockv1.AcquireResponse{
+			Holders: w.Holders, Reservation: w.Reservation, Paused: a.paused(w.Paused), Fenced: true,
+		}, nil)
 	} else {
 		a.fail(timeoutFailure(a.op, a.cancel))
 	}

@@ -198,8 +198,7 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f.Detail.Field, f.Detail.Rule = "mode", "must be compatible with the mode in use"
 	case shard.StatusPermitLimitMismatch:
 		f = fail(codes.FailedPrecondition, reason.LimitMismatch,
-			"the lock is in use with limit %d; pass that limit, or set a limit for all callers with mortise lock "+
-				"set-limit",
+			"the lock is in use with limit %d; pass that limit, or change it first with mortise lock set-limit",
 			res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
 	case shard.StatusNoLimit:

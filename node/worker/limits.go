@@ -51,10 +51,11 @@ func (r *shardEnv) limitStamp(name string) shard.LimitStamp {
 	return s
 }
 
-// explainPause returns AcquireResponse.paused for an acquire that was not granted.
+// explainPause returns AcquireResponse.paused for a counted acquire that was not granted. The gateway drops the
+// text for other modes.
 func (r *shardEnv) explainPause(name string) string {
 	s := r.permitLimits.Table.Lookup(name)
-	if s == nil || s.Limit > 0 || !r.m.MayBeCounted(name) {
+	if s == nil || s.Limit > 0 {
 		return ""
 	}
 	return fmt.Sprintf("paused: %s is 0, so no permit is granted until that limit is raised", describeSetting(s))

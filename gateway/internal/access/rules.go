@@ -34,6 +34,8 @@ const (
 	authenticated scope = iota + 1
 	// onName requires the verb on the request's name field, or on all names that start with its prefix field.
 	onName
+	// onNameOrAdmin is like onName, but also permits an admin of the cluster.
+	onNameOrAdmin
 	// onNames requires the verb on each name of a FindFree, and on its turn.
 	onNames
 	// onSomeName requires the verb on at least one name that starts with the request's prefix field, if it has one.
@@ -55,7 +57,7 @@ var (
 	releaseName    = rule{verb: policy.Release, scope: onName}
 	releaseOrForce = rule{verb: policy.Release | policy.Force, scope: onName}
 	forceName      = rule{verb: policy.Force, scope: onName, audited: true}
-	limitNames     = rule{verb: policy.Force | policy.Admin, scope: onName, audited: true}
+	limitNames     = rule{verb: policy.Force, scope: onNameOrAdmin, audited: true}
 	readName       = rule{verb: policy.Read, scope: onName}
 	viewPrefixes   = rule{verb: view, scope: onSomeName}
 	readCluster    = rule{verb: view, scope: onCluster}
@@ -137,8 +139,9 @@ func (r rule) check(id *policy.Identity, req proto.Message) *lockv1.Failure {
 	switch r.scope {
 	case authenticated:
 		return nil
-	case onName:
-		if name := objectOf(req); !id.Allows(r.verb, name) {
+	case onName, onNameOrAdmin:
+		name := objectOf(req)
+		if !id.Allows(r.verb, name) && (r.scope == onName || !id.Allows(policy.Admin, "")) {
 			return denial(id, r.verb, fmt.Sprintf("%.600q", name))
 		}
 	case onNames:

@@ -36,14 +36,14 @@ func (s *Service) admin(ctx context.Context, method api.Method, req proto.Messag
 }
 
 // concernsLimits reports whether a request, or an earlier attempt of it, may have changed the limits that apply.
-// A request without edits stands for a repeat of the newest change.
+// A request without edits stands for a repeat of any earlier change.
 func concernsLimits(q *placementv1.ChangeSettingsRequest, r *placementv1.ChangeSettingsResponse) bool {
 	newest := r.LimitsGeneration >= max(r.Revision, 1)
 	concerns := func(e *placementv1.SettingEdit) bool {
 		isTeam := e.GetSetting().GetKey().GetKind() == placement.KindTeam
 		return !e.GetCheckOnly() && (placement.EditsLimit(e) || isTeam && newest)
 	}
-	return !q.DryRun && (len(q.Edits) == 0 && newest || slices.ContainsFunc(q.Edits, concerns))
+	return !q.DryRun && (len(q.Edits) == 0 && r.LimitsGeneration > 0 || slices.ContainsFunc(q.Edits, concerns))
 }
 
 // awaitLimits waits until all counted locks have the limits of a map of at least the given generation. It returns the

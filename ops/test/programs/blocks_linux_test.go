@@ -43,7 +43,7 @@ var blocks = []struct{ document, kinds, test, reason string }{
 	{"docs/use/any-language.md", "php", "other-languages TestPrograms/php/killed_node", ""},
 	{"docs/use/any-language.md", "ruby", "other-languages TestPrograms/ruby/killed_node", ""},
 	{"docs/use/cli.md", "sh", "guides TestReadme", ""},
-	{"docs/use/cli.md", "text", "", "messages of the CLI, whose text any release may change"},
+	{"docs/use/cli.md", "text", "rollout TestGuideSemaphoreRollout", ""},
 	{"docs/use/clients.md", indented, "", "commands that build the server in a checkout"},
 	{"docs/use/examples.md", indented, "", "a crontab, and commands for the examples, which the part guides runs"},
 	{"docs/use/fencing-other-stores.md", "python", "other-stores TestStores", ""},

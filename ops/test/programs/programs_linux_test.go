@@ -33,6 +33,8 @@ var parts = []part{
 		"TestDemo", "TestPayoutExample", "TestCronExample", "TestControllerExample", "TestCacheExample",
 		"TestOtelExample", "TestGuideTakeOver",
 	}},
+	// This program needs its own cluster, because TestReadme leaves a lasting limit for the same name.
+	{name: "rollout", pkg: "e2e/guides", releasedOnly: true, tests: []string{"TestGuideSemaphoreRollout"}},
 	{name: "sets", pkg: "e2e/guides", tests: []string{
 		"TestSetsGuideTransfer", "TestSetsGuidePool", "TestSetsGuideConsumer",
 	}},

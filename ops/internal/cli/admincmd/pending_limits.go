@@ -24,15 +24,20 @@ func (a app) checkPending(revision teamfile.Revision, shards []uint32) error {
 		limit.DescribePending(slices.Compact(slices.Sorted(slices.Values(shards)))), errLimitsPending)
 }
 
-// confirmEarlierLimits waits for the shards if a command has nothing to change, and the newest change was of the
-// limits. The command may repeat a run that has reported pending shards, and must not succeed while they are pending.
+// confirmEarlierLimits waits for the shards if a command has nothing to change, because it may repeat a run that has
+// reported pending shards. It fails only if the newest change was of the limits, so that the loss of a region does not
+// stop every pipeline.
 func (a app) confirmEarlierLimits(ctx context.Context, p *proposal) error {
-	if a.DryRun || len(p.differences) > 0 || p.before.LimitsGeneration < placement.Revision(p.before) {
+	if a.DryRun || len(p.differences) > 0 || p.before.LimitsGeneration == 0 {
 		return nil
 	}
 	r, err := a.send(ctx, p.before, new(placementv1.ChangeSettingsRequest), false)
 	if err != nil {
 		return err
+	}
+	if len(r.PendingShards) > 0 && p.before.LimitsGeneration < placement.Revision(p.before) {
+		a.Logf("warning: %s", limit.DescribePending(r.PendingShards))
+		return nil
 	}
 	return a.checkPending(revisionOf(p.before), r.PendingShards)
 }

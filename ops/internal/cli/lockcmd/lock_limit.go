@@ -37,8 +37,9 @@ waiters that need more permits than the limit. At 0, callers wait. After a succe
 grant uses the old limit. If a shard does not confirm that, the limit is stored, and
 the exit code is 69.
 
-The command needs the verb force or admin on NAME. Only an admin of the cluster can
-override the limit of a team's file. 'mortise settings history' lists the change.
+The command needs the verb force on NAME, or an admin of the cluster. Only such an
+admin can override the limit of a team's file. 'mortise settings history' lists the
+change.
 ` + cli.ExitCodes(69, 77),
 		Args: cli.ExactArgs(2, "a name and a limit"),
 	}
@@ -76,7 +77,7 @@ func explainNegativeLimit(c *cobra.Command, err error) error {
 // reportLimit says what applies after set-limit.
 func (a app) reportLimit(name string, permits uint32, r *lockv1.SetLimitResponse) {
 	text := fmt.Sprintf("the limit of %s is now %d", name, permits)
-	if r.PreviousLimit != permits && (r.Previous != nil || r.Current == nil) && !a.Unconfirmed() {
+	if r.PreviousLimit != permits && (r.Previous != nil || r.PreviousLimit > 0) && !a.Unconfirmed() {
 		text = fmt.Sprintf("changed the limit of %s from %d to %d", name, r.PreviousLimit, permits)
 	}
 	if limit.Stem(name) != name {

@@ -72,3 +72,21 @@ func TestChangeOfLimitForManyNames(t *testing.T) {
 		}
 	}
 }
+
+func TestPauseIsNotReportedToOtherModes(t *testing.T) {
+	c := cluster.Start(t, 1)
+	locks := e2e.Locks(t, c.Endpoints()[0])
+	ctx, session := t.Context(), e2e.OpenUnarySession(t, locks)
+	e2e.Must(locks.SetLimit(ctx, &lockv1.SetLimitRequest{Name: "jobs/*", Limit: new(uint32(0)), Reason: "test"}))(t)
+	cron := &lockv1.AcquireRequest{SessionId: session, Name: "jobs/cron",
+		Options: &lockv1.HoldOptions{MinHoldMs: 600_000}}
+	grant := e2e.Must(locks.Acquire(ctx, cron))(t)
+	e2e.Must(locks.Release(ctx, &lockv1.ReleaseRequest{Name: cron.Name, Token: grant.Token}))(t)
+	if r := e2e.Must(locks.Acquire(ctx, cron))(t); r.Granted || r.Paused != "" {
+		t.Errorf("an exclusive acquire in a minimum hold got %v, want a busy lock without a pause", r)
+	}
+	counted := &lockv1.AcquireRequest{SessionId: session, Name: "jobs/other", Mode: lockv1.Mode_MODE_COUNTED}
+	if r := e2e.Must(locks.Acquire(ctx, counted))(t); r.Granted || r.Paused == "" {
+		t.Errorf("a counted acquire got %v, want a pause", r)
+	}
+}

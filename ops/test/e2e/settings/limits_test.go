@@ -242,10 +242,12 @@ func TestLimitWithUnreachableShard(t *testing.T) {
 
 	const pending, brief = "the change is stored, but shard 2 has not confirmed it", " --request-timeout 5s"
 	apply := "team apply --yes " + write(t, t.TempDir(), "far.yaml", "{team: far, limits: [{name: far/x, limit: 3}]}")
-	for _, line := range []string{setLimit + "far/* 2", apply, apply, "team rm --yes far"} {
+	for _, line := range []string{setLimit + "far/* 2", apply, apply} {
 		run(line+brief, 69, pending)
 	}
 	run("quota set --yes prefix far/ --holds 9"+brief, 0, "")
+	run(apply+brief, 0, "warning: "+pending)
+	run("team rm --yes far"+brief, 69, pending)
 	c.Restart(c.Servers[3])
 	run(setLimit+"far/* 2 --request-timeout 30s", 0, "is now 2")
 }
