@@ -109,6 +109,9 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	m.enqueue(lock, h, permitsOf(c), m.waitDeadline(c))
 	m.poll(h, c)
 	m.ensureExt(lock).limit = x.limit
+	if c.Setting.Matches {
+		m.waits.Mut(&m.cow, uint32(m.acqs.At(h).aux)).stated = c.Limit
+	}
 	if x.waiters == 0 {
 		m.settle(lock)
 	}

@@ -72,8 +72,17 @@ func (s *testShard) stamp(c Command) {
 	if p.mLimit == old {
 		return
 	}
-	p.queue = slices.DeleteFunc(slices.Clone(p.queue), func(a acquireModel) bool {
-		rejected := p.rejection(a.permits) != StatusOK
+	removed := old.bySetting && !p.bySetting
+	p.queue = slices.Clone(p.queue)
+	for i, a := range p.queue {
+		if !old.bySetting {
+			p.queue[i].passed = old.limit
+		} else if removed && a.passed != 0 {
+			p.limit, p.passed = a.passed, a.passed // all acquires pass the same limit or none
+		}
+	}
+	p.queue = slices.DeleteFunc(p.queue, func(a acquireModel) bool {
+		rejected := p.rejection(a.permits) != StatusOK || removed && a.passed == 0
 		if rejected {
 			s.w.ended[a.seq] = true
 			s.w.count["rejected wait"]++

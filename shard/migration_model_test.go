@@ -38,6 +38,7 @@ type acquireModel struct {
 	seq        uint64
 	mode       Mode
 	permits    uint32 // of a counted acquire
+	passed     uint32 // the limit of a wait without its lock's setting
 	delay      int64
 	minHold    int64
 	options    Options

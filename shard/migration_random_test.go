@@ -344,7 +344,7 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 		}
 		p.queue = append(p.queue, acquireModel{
 			session: id, seq: seq, mode: c.Mode, delay: decodeOptions(c.Options).lockDelay, deadline: deadline,
-			minHold: decodeOptions(c.Options).minHold, options: c.Options, permits: c.Permits,
+			minHold: decodeOptions(c.Options).minHold, options: c.Options, permits: c.Permits, passed: c.Limit,
 		})
 		p.grantWaiters(now)
 		if n := len(p.holds); n > 0 && p.holds[n-1].is(id, seq) {

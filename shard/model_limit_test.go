@@ -1,6 +1,9 @@
 package shard
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // This file has the model's limits, as docs/internals/limits.md states them.
 
@@ -20,7 +23,7 @@ func (l *mLimit) stamp(s LimitStamp) {
 	case s.Matches:
 		l.limit, l.bySetting = s.Limit, true
 	case l.bySetting:
-		l.limit, l.bySetting = l.passed, false
+		*l = mLimit{}
 	}
 }
 
@@ -65,6 +68,9 @@ func (l *mLimit) overriddenLimit() uint32 {
 	}
 	return 0
 }
+
+// passedLimit returns the limit that a wait has without its lock's setting, or 0.
+func (a *mAcq) passedLimit() uint32 { return cmp.Or(a.inheritedLimit, a.request.Limit) }
 
 func (l *mLock) permits() (n uint32) {
 	for _, a := range l.holds {
@@ -119,6 +125,16 @@ func (m *model) stamp(c Command) {
 	if l.mLimit == old {
 		return
 	}
+	removed := old.bySetting && !l.bySetting
+	for _, a := range l.queue {
+		if !old.bySetting {
+			a.inheritedLimit = old.limit
+		}
+		if passed := a.passedLimit(); removed && passed != 0 {
+			l.limit = min(cmp.Or(l.limit, passed), passed)
+			l.passed = l.limit
+		}
+	}
 	m.cover("setting replaces an override", old.overridden)
 	m.cover("limit below the permits in use", l.limit > 0 && l.limit < l.permits())
 	m.cover("pause with waiters", l.bySetting && l.limit == 0 && len(l.queue) > 0)
@@ -126,7 +142,10 @@ func (m *model) stamp(c Command) {
 	m.cover("raise during a lock-delay", l.limit > old.limit && l.delayUntil != 0 && len(l.queue) > 0)
 	rejected := false
 	for _, a := range slices.Clone(l.queue) {
-		if a.status = l.rejection(a.permits); a.status == StatusOK {
+		if a.status = l.rejection(a.permits); removed && a.passedLimit() == 0 {
+			a.status = StatusNoLimit
+		}
+		if a.status == StatusOK {
 			continue
 		}
 		rejected = true

@@ -89,6 +89,8 @@ type mAcq struct {
 	// collectBy is the time by which a poll must follow, for a wait with a request ID and for its grant. It may be 0.
 	collectBy int64
 	endOrder  int
+	// inheritedLimit is the limit that a setting has replaced during the wait, or 0.
+	inheritedLimit uint32
 	// reservation is the one that the hold has made or claimed.
 	reservation *mReservation
 	queued      bool // at any time

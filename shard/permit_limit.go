@@ -33,7 +33,7 @@ const (
 type permitLimit struct {
 	// value is 0 if a setting pauses the lock, or if no acquire has stated a limit since the removal of a setting.
 	value uint32
-	// stated is, under a setting, the limit of the latest acquire that had one. It applies if the setting is removed.
+	// stated is, under a setting, the limit of the latest acquire that had one. It is only reported.
 	stated uint32
 	source limitSource
 }
@@ -61,7 +61,7 @@ func (p permitLimit) admitsWait(permits uint32) bool {
 	return permits <= p.value || p.value == 0 && p.source == fromSetting
 }
 
-// under returns the limit of a lock in use after a stamp.
+// under returns the limit of a lock in use after a stamp. After a removal, the lock's waits determine the value.
 func (p permitLimit) under(s LimitStamp) permitLimit {
 	switch {
 	case s.Matches && p.source == fromSetting:
@@ -69,7 +69,7 @@ func (p permitLimit) under(s LimitStamp) permitLimit {
 	case s.Matches:
 		return permitLimit{value: s.Limit, stated: p.value, source: fromSetting}
 	case p.source == fromSetting:
-		return permitLimit{value: p.stated, source: fromCallersAgain}
+		return permitLimit{source: fromCallersAgain}
 	}
 	return p
 }
@@ -135,22 +135,40 @@ func (m *Machine) followSetting(name string, s LimitStamp) {
 	if limit == old {
 		return
 	}
-	m.exts.Mut(&m.cow, ext).limit = limit
-	status, hash := StatusOverLimit, HashName(name)
-	if limit.value == 0 {
-		status = StatusNoLimit
+	first, hash, removed := m.exts.At(ext).firstWaiter, HashName(name), !s.Matches
+	if removed {
+		limit.value = m.lowestStatedLimit(first)
 	}
+	m.exts.Mut(&m.cow, ext).limit = limit
 	delete(m.queues, lock) // rebuilt here, because removing many waits from its middle would take quadratic time
-	for h := m.exts.At(ext).firstWaiter; h != none; {
+	for h := first; h != none; {
 		a := m.acqs.At(h)
-		next := a.lnext
+		next, w := a.lnext, m.waits.Mut(&m.cow, uint32(a.aux))
 		m.queues.push(a)
-		if !limit.admitsWait(a.permits) {
-			m.removeWait(h, hash, ReasonNone, status)
+		switch {
+		case removed && w.stated == 0:
+			m.removeWait(h, hash, ReasonNone, StatusNoLimit)
+		case !limit.admitsWait(a.permits):
+			m.removeWait(h, hash, ReasonNone, StatusOverLimit)
+		case removed:
+			w.stated = 0
+		case old.source != fromSetting:
+			w.stated = old.value
 		}
 		h = next
 	}
 	m.settle(lock)
+}
+
+// lowestStatedLimit returns the lowest limit that a wait of a queue has stated, or 0. No caller then gets more
+// concurrency than it has asked for.
+func (m *Machine) lowestStatedLimit(first uint32) (lowest uint32) {
+	for h := first; h != none; h = m.acqs.At(h).lnext {
+		if stated := m.waits.At(uint32(m.acqs.At(h).aux)).stated; stated != 0 && (lowest == 0 || stated < lowest) {
+			lowest = stated
+		}
+	}
+	return lowest
 }
 
 // overrideLimit applies KindSetLimit, which the logs of cluster versions 1 and 2 contain. The override lasts while the

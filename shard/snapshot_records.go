@@ -191,6 +191,7 @@ type acquireRecord struct {
 	mode        Mode
 	deadline    int64
 	fingerprint uint32
+	stated      uint32
 
 	pollDeadline int64
 	options      acquireOptions
@@ -214,7 +215,13 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	if k != recResult {
 		c.acquireOptions(&x.options)
 		valued := x.options.reservedValue != ""
-		c.flags(&x.provisional, &x.recovered, &valued)
+		stated := x.stated != 0
+		c.flags(&x.provisional, &x.recovered, &valued, &stated)
+		if stated {
+			if c.uvarint32(&x.stated); x.stated == 0 || k != recWait {
+				c.fail("a stated limit is 0, or not that of a wait")
+			}
+		}
 		if valued {
 			c.reservedValue(&x.options.reservedValue)
 		}
@@ -301,6 +308,9 @@ func (s *state) acquireRecord(h uint32) acquireRecord {
 	}
 	if a.bits&flagRequestID != 0 {
 		r.fingerprint = s.requests.At(uint32(a.id)).fingerprint
+	}
+	if a.state() == acqWaiting {
+		r.stated = s.waits.At(uint32(a.aux)).stated
 	}
 	return r
 }

@@ -403,11 +403,12 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 	if x.deadline <= x.at || x.deadline > x.at+MaxWait && x.deadline != never {
 		return errors.New("wait deadline out of range")
 	}
-	if modesConflict(lk.mode, x.mode) || x.mode == Counted && !e.limit.admitsWait(x.permits) {
+	if modesConflict(lk.mode, x.mode) || x.mode == Counted && !e.limit.admitsWait(x.permits) ||
+		x.stated != 0 && e.limit.source != fromSetting {
 		return errors.New("wait conflicts with its lock's mode or limit")
 	}
 	w := m.waits.Add(&m.cow)
-	*m.waits.Mut(&m.cow, w) = waitRec{deadline: x.deadline, acq: h}
+	*m.waits.Mut(&m.cow, w) = waitRec{deadline: x.deadline, acq: h, stated: x.stated}
 	a := m.acqs.Mut(&m.cow, h)
 	a.aux = int64(w)
 	a.setState(acqWaiting)

@@ -93,6 +93,9 @@ func (a *acqRec) status() Status { return Status(a.permits >> 8) }
 type waitRec struct {
 	deadline int64 // leader time of the timeout, or never
 	acq      uint32
+	// stated is, while a setting limits the lock, the limit without that setting: the acquire's own, or the lock's if
+	// the wait is older than the setting. Otherwise it is 0.
+	stated uint32
 }
 
 // requestRec holds the fields that only an acquire with a request ID needs.

@@ -82,6 +82,7 @@ func TestInvalidCallsDoNotEndStream(t *testing.T) {
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", WaitMs: new(millis(lockv1.MaxWait) + 1)}, "wait_ms"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Options: &lockv1.HoldOptions{LockDelayMs: 60_001}}, "lock_delay_ms"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Token: new(uint64(0))}, "token"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Permits: new(uint32(1))}, "permits"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: new(uint32(0))}, "limit"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(0))}, "permits"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(4))}, "permits"},

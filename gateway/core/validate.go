@@ -167,7 +167,7 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 		if limit != nil {
 			return p, invalid("limit", "is for counted locks only; set mode to counted or omit this field")
 		}
-		if permits != nil && *permits != 1 {
+		if permits != nil && (*permits != 1 || m.Mode == lockv1.Mode_MODE_UNSPECIFIED) {
 			return p, invalid("permits", "is for counted locks only; set mode to counted or omit this field")
 		}
 	}

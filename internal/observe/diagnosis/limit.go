@@ -33,7 +33,7 @@ func DescribeLimit(l *lockv1.DescribeResponse) string {
 		text += "; paused until that limit is raised"
 	}
 	if l.OverriddenLimit != 0 {
-		text += fmt.Sprintf("; callers pass the limit %d, which the setting overrides", l.OverriddenLimit)
+		text += fmt.Sprintf("; a caller has passed the limit %d, which the setting overrides", l.OverriddenLimit)
 	}
 	return text
 }

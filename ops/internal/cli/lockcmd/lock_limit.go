@@ -85,8 +85,13 @@ func (a app) reportLimit(name string, permits uint32, r *lockv1.SetLimitResponse
 	} else {
 		a.Logf("%s; %s in use", text, cli.Plural(r.PermitsHeld, "permit"))
 	}
+	if limit.SkippedByPatterns(name) {
+		a.Logf("warning: if %s belongs to a group or a pool, this limit stops its workers; undo it with lock "+
+			"unset-limit", name)
+	}
 	if permits == 0 {
-		a.Logf("holders keep their permits, and callers wait; to resume, run: %s", resumeLine(name, r.Previous))
+		a.Logf("holders keep their permits, and counted acquires wait; to resume, run: %s",
+			resumeLine(name, r.Previous))
 	}
 	if r.Current == nil {
 		a.Logf("warning: the limit ends when the lock is idle, until you run 'mortise cluster upgrade finalize'")

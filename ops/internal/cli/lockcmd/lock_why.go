@@ -78,6 +78,9 @@ listed in order. Exits with 66 if the lock is free.
 		}
 		free := checkInUse(root, mortise.Strict)
 		if free != nil && demand.Pools == nil { // a pool that needs several names also waits for a free name
+			if limit := diagnosis.DescribeLimit(root); limit != "" {
+				a.Logf("%s", limit)
+			}
 			return free
 		}
 		g, err := a.waitGraph(ctx, 0)
