@@ -3,7 +3,7 @@ package docs
 
 import "embed"
 
-// Files has the Markdown files of this directory, under their relative paths.
+// Files has the Markdown files of this directory and their figures, under their relative paths.
 //
-//go:embed *.md */*.md
+//go:embed *.md */*.md images/*.png reference/benchmarks/*.svg
 var Files embed.FS

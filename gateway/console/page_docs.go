@@ -1,6 +1,8 @@
 package console
 
 import (
+	"cmp"
+	"fmt"
 	"html/template"
 	"io/fs"
 	"net/http"
@@ -8,6 +10,7 @@ import (
 	"path"
 	"strings"
 	"sync"
+	"unicode"
 
 	"github.com/mortise-lock/mortise/docs"
 	"github.com/yuin/goldmark"
@@ -17,11 +20,11 @@ import (
 	"github.com/yuin/goldmark/text"
 )
 
-// documents has a page for each file of docs.Files. Each is rendered once, because its route needs no credential.
+// documents has a page for each Markdown file. Each is rendered once, because its route needs no credential.
 var documents = sync.OnceValue(func() map[string]func() page {
 	byName := map[string]func() page{}
-	_ = fs.WalkDir(docs.Files, ".", func(name string, entry fs.DirEntry, _ error) error {
-		if !entry.IsDir() {
+	_ = fs.WalkDir(docs.Files, ".", func(name string, _ fs.DirEntry, _ error) error {
+		if path.Ext(name) == ".md" {
 			byName[name] = sync.OnceValue(func() page { return renderDocument(name) })
 		}
 		return nil
@@ -29,25 +32,50 @@ var documents = sync.OnceValue(func() map[string]func() page {
 	return byName
 })
 
-// document serves the runbook and the documents that it links to. It works without a quorum.
+// document serves the documents and their figures. It works without a quorum.
 func (v *visit) document() {
-	if render, ok := documents()[strings.TrimPrefix(v.r.URL.Path, Prefix+"docs/")]; ok {
+	name := strings.TrimPrefix(v.r.URL.Path, Prefix+"docs/")
+	switch render, ok := documents()[cmp.Or(name, "README.md")]; {
+	case ok:
 		v.render(render())
-	} else {
+	case path.Ext(name) != "":
+		http.ServeFileFS(v.w, v.r, docs.Files, name)
+	default:
 		http.NotFound(v.w, v.r)
 	}
 }
 
-// renderDocument keeps only the text of links and images whose files are not embedded.
+// headingIDs implements parser.IDs with the anchors that GitHub gives the same headings. It counts each anchor's uses.
+type headingIDs map[string]int
+
+func (ids headingIDs) Generate(heading []byte, _ ast.NodeKind) []byte {
+	id := strings.Map(func(r rune) rune {
+		switch {
+		case r == ' ':
+			return '-'
+		case r == '-' || r == '_' || unicode.IsLetter(r) || unicode.IsDigit(r):
+			return unicode.ToLower(r)
+		}
+		return -1
+	}, string(heading))
+	if ids[id]++; ids[id] > 1 {
+		return fmt.Appendf(nil, "%s-%d", id, ids[id]-1)
+	}
+	return []byte(id)
+}
+
+func (ids headingIDs) Put(id []byte) { ids[string(id)]++ }
+
+// renderDocument keeps only the text of links whose files are not embedded.
 func renderDocument(name string) page {
 	source, _ := docs.Files.ReadFile(name) // the name comes from the same file system
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table),
 		goldmark.WithParserOptions(parser.WithAutoHeadingID()))
-	root := markdown.Parser().Parse(text.NewReader(source))
+	root := markdown.Parser().Parse(text.NewReader(source),
+		parser.WithContext(parser.NewContext(parser.WithIDs(headingIDs{}))))
 	var broken []ast.Node
 	_ = ast.Walk(root, func(n ast.Node, entering bool) (ast.WalkStatus, error) {
-		l, isLink := n.(*ast.Link)
-		if entering && (n.Kind() == ast.KindImage || isLink && !resolves(name, string(l.Destination))) {
+		if l, isLink := n.(*ast.Link); entering && isLink && !resolves(name, string(l.Destination)) {
 			broken = append(broken, n)
 		}
 		return ast.WalkContinue, nil
