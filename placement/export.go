@@ -7,6 +7,8 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/limit"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -48,6 +50,41 @@ func WithoutPolicy(m *placementv1.Map) *placementv1.Map {
 func SuccessorTokenFloor(e *placementv1.ClusterExport, now time.Time) uint64 {
 	clock := max(TokenClock(now), TokenClock(time.UnixMilli(int64(e.ExportedUnixMs)+1)))
 	return min(clock, MaxClockToken) + min(e.TokenLead, MaxClockToken) + 1
+}
+
+// MinExportVersion is the oldest cluster version to which Downgrade converts an export.
+const MinExportVersion = TeamsVersion
+
+// Downgrade returns the part of e that a build of the given cluster version can import. It omits the settings of later
+// versions, but keeps every identity, because an identity without grants still restricts its clients. It returns e
+// itself if e is not newer than the version.
+func Downgrade(e *placementv1.ClusterExport, version uint32) (*placementv1.ClusterExport, error) {
+	if e.ClusterVersion <= version {
+		return e, nil
+	}
+	e = proto.CloneOf(e)
+	e.ClusterVersion, e.Settings = version, cmp.Or(e.Settings, new(placementv1.Settings))
+	m := &placementv1.Map{ClusterVersion: version, Pins: e.Pins, Settings: e.Settings, Teams: e.Teams}
+	e.Settings.Policy = WithTeams(e.Settings.Policy, m)
+	if version < limit.Version {
+		e.Settings.Limits = nil
+		for _, t := range e.Teams {
+			t.Keys = slices.DeleteFunc(t.Keys, func(k *placementv1.SettingKey) bool { return k.GetKind() == KindLimit })
+		}
+	}
+	if version < UnionVersion {
+		for _, id := range e.Settings.Policy.GetIdentities() {
+			id.Grants = slices.DeleteFunc(id.Grants, func(g *placementv1.Grant) bool {
+				g.Verbs = slices.DeleteFunc(g.Verbs, func(verb string) bool { return verb == policy.Review.String() })
+				return len(g.Verbs) == 0
+			})
+		}
+	}
+	// The older build sees the export only after the cluster has stopped, so its rules are checked here.
+	if needed := versionOfFields(m); needed > version {
+		return nil, ruleErrorf("cluster_version", "must be at least %d for the settings of this export", needed)
+	}
+	return e, validateSettings(m, nil)
 }
 
 // ImportedPolicy returns the policy of a cluster that this build initializes from e, or nil.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -63,5 +64,43 @@ func TestImport(t *testing.T) {
 		if _, err := Import(threeRegions(t, 2).Map(), bad); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+	}
+}
+
+func TestDowngrade(t *testing.T) {
+	parse := func(text string) *placementv1.ClusterExport {
+		e := new(placementv1.ClusterExport)
+		if err := prototext.Unmarshal([]byte(text), e); err != nil {
+			t.Fatal(err)
+		}
+		return e
+	}
+	const newer = `cluster_version: 3
+		settings {
+			limits {limits {pattern: "a/*" permits: 2}}
+			policy {
+				identities {name: "ci" certificates: "ci" grants {prefix: "" verbs: "review"}}
+				identities {name: "a" certificates: "a" grants {prefix: "" verbs: ["review", "read"]}}
+				teams: "a"
+			}
+		}
+		teams {name: "a" keys {kind: SETTING_KIND_IDENTITY name: "a"} keys {kind: SETTING_KIND_LIMIT name: "a/*"}}`
+	want := parse(`cluster_version: 2
+		settings {
+			policy {
+				identities {name: "ci" certificates: "ci"}
+				identities {name: "a" certificates: "a" grants {prefix: "" verbs: "read"}}
+			}
+		}
+		teams {name: "a" keys {kind: SETTING_KIND_IDENTITY name: "a"}}`)
+	e := parse(newer)
+	if got, err := Downgrade(e, 2); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v, %v", got, err)
+	}
+	if got, err := Downgrade(e, 3); err != nil || !proto.Equal(got, parse(newer)) {
+		t.Errorf("to its own version: got %v, %v", got, err)
+	}
+	if got, err := Downgrade(want, 3); err != nil || got.ClusterVersion != 2 {
+		t.Errorf("to a newer version: got %v, %v", got, err)
 	}
 }

@@ -58,16 +58,20 @@ var fieldVersions = map[protoreflect.FullName]uint32{
 // version lacks, because a replica of an older build would stop at the entry. Every new rule that rejects an existing
 // command belongs here too, because the rules that Machine applies must never change.
 func CheckProposal(m *placementv1.Map, c Command) error {
-	var needed uint32
-	walk(entryOf(c), func(s protopath.Step) {
-		if f := s.FieldDescriptor(); f != nil {
-			needed = max(needed, fieldVersions[f.FullName()])
-		}
-	})
-	if needed > VersionOf(m) {
+	if needed := versionOfFields(entryOf(c)); needed > VersionOf(m) {
 		return versionError(m, needed)
 	}
 	return cmp.Or(checkTeamIdentities(m, entryOf(c).GetUpdateSettings()), checkRenamedIssuers(m, entryOf(c)))
+}
+
+// versionOfFields returns the newest of the fieldVersions of the fields that are set within message, or 0.
+func versionOfFields(message protoreflect.ProtoMessage) (version uint32) {
+	walk(message, func(s protopath.Step) {
+		if f := s.FieldDescriptor(); f != nil {
+			version = max(version, fieldVersions[f.FullName()])
+		}
+	})
+	return version
 }
 
 func versionError(m *placementv1.Map, needed uint32) error {

@@ -67,6 +67,31 @@ func DescribeShifts(before, after *placementv1.Policy) (lines []string) {
 	return lines
 }
 
+// DescribeDowngrade names everything that the export before has and after, its placement.Downgrade, lacks.
+func DescribeDowngrade(before, after *placementv1.ClusterExport) (lines []string) {
+	if after.Settings.GetLimits() == nil {
+		for _, l := range before.Settings.GetLimits().GetLimits() {
+			lines = append(lines, fmt.Sprintf("the limit of %q, %d, is lost", l.Pattern, l.Permits))
+		}
+	}
+	old, next := before.Settings.GetPolicy(), after.Settings.GetPolicy()
+	if after.ClusterVersion >= placement.UnionVersion {
+		return lines
+	}
+	for _, id := range compiled(old).Identities() {
+		if id.Allows(policy.Review, "") {
+			lines = append(lines, fmt.Sprintf("the verb review of %s is lost", id.Name))
+		}
+	}
+	lines = append(lines, DescribeShifts(old, next)...)
+	// Shifts reports certificates with several SANs only as gains, so the policies are compared in reverse.
+	if _, bySANs := policy.Shifts(compiled(next), compiled(old)); bySANs != nil {
+		lines = append(lines, "a certificate with the names of several identities keeps only the grants of the first, "+
+			"and can lose those of "+strings.Join(bySANs, ", "))
+	}
+	return lines
+}
+
 // PolicyDrift describes the access in m that neither the teams' files nor the policy file determines. The policy file
 // may be nil. Files without an admin of the cluster are then taken to rely on a policy file that is kept elsewhere.
 func PolicyDrift(m *placementv1.Map, teams []*Team, file *Policy) []string {

@@ -3,6 +3,7 @@
 //   - TestUpgradeAfterStop stops all servers of a released cluster, and starts them with this build.
 //   - TestRollingUpgrade upgrades a released cluster, rolls it back, upgrades it again and finalizes, while clients of
 //     the four released SDKs hold locks.
+//   - TestReturnAfterFinalization replaces a cluster of this build by a released cluster, from an export.
 //   - TestSettingsAcrossUpgrade changes the settings with the CLIs of both builds.
 //   - TestPoolBesideRelease and TestGroupBesideRelease mix the callers of both builds.
 //   - TestRecordedData starts this build on the recorded directories of each cluster version.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/mortise-lock/mortise/internal/atomicfile"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -23,7 +24,9 @@ func newClusterExport(a app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "export FILE",
 		Short: "Save the configuration for a replacement cluster",
-		Long: cli.Example("mortise cluster export cluster.json") +
+		Long: cli.Example(`
+			mortise cluster export cluster.json
+			mortise cluster export cluster.json --cluster-version 2`) +
 			`Writes the pins, the access policy, the quotas, the limits, the strict-only patterns,
 the teams, the balancer's settings and a bound on the fencing tokens to FILE, or with
 "-" to standard output. It omits the history of the settings.
@@ -32,25 +35,81 @@ the teams, the balancer's settings and a bound on the fencing tokens to FILE, or
 one reachable node and no quorum. The cluster keeps running, and the file stays
 usable; export again after changing the configuration or promoting a pin.
 
+A build refuses the export of a newer cluster version than it supports. To return to
+release 0.2 after a finalization, pass --cluster-version 2. The command lists the
+settings and the access that such an export loses, and asks for confirmation. With
+--from it converts an earlier export, and needs no cluster.
+
 Holds are leases, and are not exported. The file has the hashes of bearer tokens, so
 only its owner may read it.
 ` + cli.ExitCodes(69),
 		Args: cli.ExactArgs(1, "one file name"),
 	}
-	return a.Request(c, func(ctx context.Context, args []string) error {
-		r, err := a.Driver.ExportCluster(ctx, &placementv1.ExportClusterRequest{})
+	version := cli.Bounded(c, new(uint32), "cluster-version", placement.MinExportVersion, placement.MaxClusterVersion,
+		"write the export for a build that supports only this cluster version")
+	from := c.Flags().String("from", "", "convert the export in this `file` instead of calling the cluster")
+	return a.Change(c, cli.ChangeFlags{NoResult: true}, func(ctx context.Context, args []string) error {
+		e, err := a.loadExport(ctx, *from, c.Flags().Changed("from"))
 		if err != nil {
 			return err
 		}
-		if r.PossiblyStale {
-			a.Logf("the meta shard's leader is unreachable; the export may lack the latest changes")
+		if e.ClusterVersion > placement.MaxClusterVersion { // the file would lack the fields that this build lacks
+			return cli.Failf("use the servers' build", "%s: the export has cluster version %d, but this build "+
+				"supports only up to %d", a.Op, e.ClusterVersion, placement.MaxClusterVersion)
 		}
-		if err := a.writeExport(args[0], r.Export); err != nil {
+		if *version != 0 {
+			if e, err = a.downgrade(e, *version); err != nil {
+				return err
+			}
+		}
+		if err := a.writeExport(args[0], e); err != nil {
 			return fmt.Errorf("cluster export: %w", err)
 		}
-		a.Logf("exported cluster %s with %s", r.Export.GetClusterId(), DescribeExport(r.Export))
+		a.Logf("exported cluster %s with %s", e.ClusterId, DescribeExport(e))
+		if *version == 0 && e.ClusterVersion > placement.MinExportVersion {
+			a.Logf("only a build that supports cluster version %d can import the file; for the previous release, "+
+				"pass --cluster-version %d", e.ClusterVersion, e.ClusterVersion-1)
+		}
+		// The file is written first, because the remedy is to edit it.
+		if excess := proto.Size(InitialPart(e)) - maxInitBytes; excess > 0 {
+			return cli.Failf("move part of the deny list from the file to a team file that you apply after the init",
+				"%s: server init would refuse the file: its deny list, admins, pins and patterns exceed the limit "+
+					"of an init by %s", a.Op, cli.Plural(excess, "byte"))
+		}
 		return nil
 	})
+}
+
+// loadExport returns the export in a file, or else a new export of the cluster.
+func (a app) loadExport(ctx context.Context, path string, fromFile bool) (*placementv1.ClusterExport, error) {
+	if fromFile {
+		e, err := ReadExport(path)
+		if err == nil && e.ClusterId == "" {
+			err = fmt.Errorf("%s must be written by mortise cluster export", path)
+		}
+		if err != nil {
+			return nil, cli.Usagef("mortise cluster export --help", "--from: %v", err)
+		}
+		return e, nil
+	}
+	r, err := a.Driver.ExportCluster(ctx, &placementv1.ExportClusterRequest{})
+	if r.GetPossiblyStale() {
+		a.Logf("the meta shard's leader is unreachable; the export may lack the latest changes")
+	}
+	return r.GetExport(), err
+}
+
+// downgrade converts an export to a cluster version, once the admin has accepted the losses.
+func (a app) downgrade(e *placementv1.ClusterExport, version uint32) (*placementv1.ClusterExport, error) {
+	older, err := placement.Downgrade(e, version)
+	if err != nil {
+		return nil, cli.Failf("mortise cluster export --help", "%s: %v", a.Op, err)
+	}
+	if losses := teamfile.DescribeDowngrade(e, older); older != e && losses != nil {
+		err = a.Confirm("in a cluster of version %d that is created from this export:\n%s",
+			version, strings.TrimSuffix(marked("*", losses), "\n"))
+	}
+	return older, err
 }
 
 // DescribeExport summarizes the contents of an export.

@@ -157,7 +157,8 @@ func newUpgradeFinalize(a app) *cobra.Command {
 		Short: "Raise the cluster version, which ends roll-backs",
 		Long: cli.Example("mortise cluster upgrade finalize") +
 			`Raises the cluster version to the newest that the nodes' build supports. This cannot
-be undone: older builds no longer start.
+be undone: older builds no longer start, and only a new cluster can run them again;
+see 'mortise cluster export --help'.
 
 Every node must be running the new build; start or decommission one that is down.
 So must every connected gateway. An older gateway that connects later exits.

@@ -50,7 +50,12 @@ const clusterName = "locks.example.com"
 // guidePrelude defines how the reader of a guide starts and restarts a node.
 const guidePrelude = `set -euo pipefail
 start() { MORTISE_DATA_DIR=$1-data MORTISE_PID_FILE=$1.pid mortise server run --config $1.yaml 2>>$1.log & }
-ssh() { pid=$(cat $1.pid); kill $pid; wait $pid; start $1; }
+ssh() {
+	case $* in
+	*check-config*) MORTISE_DATA_DIR=$1-data mortise server check-config --config $1.yaml ;;
+	*) pid=$(cat $1.pid); kill $pid; wait $pid; start $1 ;;
+	esac
+}
 trap 'tail -n 5 *.log; kill -9 $(jobs -p) || true; wait' EXIT
 `
 
@@ -162,6 +167,18 @@ func TestGuides(t *testing.T) {
 			runGuide(t, guideDirectory(t, loopback, docs...), exec.Command("bash", "-c", script), 3*time.Minute)
 		})
 	}
+}
+
+// TestGuideRestartWithInvalidSetting checks that a rolling restart stops no node that could not start again.
+func TestGuideRestartWithInvalidSetting(t *testing.T) {
+	restart := guideScript(t, "docs/operate/operations.md", func(s string) bool { return s == "Rolling restart" })
+	script := guidePrelude + `echo 'log: {levl: warn}' >n1.yaml
+		sleep 600 & echo $! >n1.pid
+		(set +e; mortise() { [ $1 = server ] && command mortise "$@"; }
+		` + restart + `) 2>restart.log && exit 1
+		grep levl restart.log
+		kill -0 $(cat n1.pid)`
+	runGuide(t, guideDirectory(t, strings.NewReplacer()), exec.Command("bash", "-c", script), time.Minute)
 }
 
 // builtCheckout returns a directory that has the binary and the SDKs where a checkout has them after `make build`.
