@@ -144,7 +144,7 @@ release: ## Build the binaries, image, chart, SDKs and test servers from HEAD in
 release-test: registries release ## Publish those artifacts to local registries and use them, in the tests matching RUN (all)
 	ops/deploy/tools.sh release-test $(TEST_DIST) -timeout 45m ./ops/test/release -run '$(RUN)'
 
-deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
+deploy-check: $(BIN)/statefulset ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
 	ops/deploy/tools.sh deploy
 	$(MAKE) binaries PLATFORMS=linux/$(ARCH)
 	ops/deploy/tools.sh deploy $(TEST_DIST) -timeout 20m ./ops/test/deploy
@@ -273,6 +273,10 @@ ops/site/node_modules/.package-lock.json: ops/site/package-lock.json
 # etcd is built from its Go module, because the packaged versions are several releases old.
 $(BIN)/etcd: ops/tools/etcd/go.mod ops/tools/etcd/go.sum
 	go build -C ops/tools/etcd -ldflags=-w -o $@ go.etcd.io/etcd/server/v3
+	@touch $@
+
+$(BIN)/statefulset: $(wildcard ops/tools/statefulset/*)
+	go build -C ops/tools/statefulset -ldflags=-w -o $@ .
 	@touch $@
 
 $(BIN)/bench:

@@ -361,6 +361,7 @@ func TestHostSpread(t *testing.T) {
 	g := newGuide(t, "mortise")
 	g.createCredentials(t)
 	g.run(t, "command helm install mortise "+chart+" -n locks --set resources.requests.cpu=100m")
+	defer g.run(t, "command helm uninstall mortise -n locks") // the rollout policy would outlive the namespace
 	g.await(t, "(($(tenant get pods -o yaml | grep -c 'match pod topology spread') == 2))")
 }
 

@@ -40,11 +40,12 @@ const (
 )
 
 // prelude precedes every script. It changes the chart's values so that all pods fit on one small host. Helm
-// runs as the user tenant, who is the admin of one namespace.
+// runs as the user tenant, who is the admin of one namespace and therefore cannot create the rollout policy.
 const prelude = `set -euo pipefail
 helm() {
 	if [[ $1 = install || $1 = template ]]; then
 		set -- "$@" --set={,gateways.}resources.requests.{cpu=100m,memory=256Mi} --set zones.hostSpread=ScheduleAnyway
+		set -- "$@" --set rolloutPolicy.enabled=false
 	fi
 	command helm --kube-as-user tenant "$@"
 }

@@ -18,10 +18,11 @@ replicas: 3
 updateStrategy:
   type: RollingUpdate
 
-# A node that the cluster needs holds a rollout for ten minutes. This admission policy holds it for as long as another
-# node is not ready. It requires the right to create cluster-wide objects.
+# An admission policy keeps a rollout from replacing a node while another node is not ready. It requires the right to
+# create cluster-wide objects. Without the policy, a broken upgrade can reach all nodes; see "Without cluster-wide
+# rights" in the guide.
 rolloutPolicy:
-  enabled: false
+  enabled: true
 
 # Before an upgrade changes anything, jobs check the new configuration with the new image and secrets.
 configCheck:

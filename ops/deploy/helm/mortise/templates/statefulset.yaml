@@ -15,7 +15,7 @@ metadata: {{- include "mortise.metadata" (dict "root" .) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
-  # No pod is ready without a quorum, so they must start together. Updates still replace one pod at a time.
+  # No pod is ready without a quorum, so they must start together. rollout-policy.yaml restrains the updates.
   podManagementPolicy: Parallel
   # A restarted node is ready once it knows its leaders. This gives its replicas time to catch up.
   minReadySeconds: 10
