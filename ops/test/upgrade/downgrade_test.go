@@ -42,7 +42,8 @@ func TestReturnAfterFinalization(t *testing.T) {
 	export := "cluster export " + file + documentedExportFlags(t)
 	losses := c.CLIAs(t, "root", export+" --yes", 0, "")
 	for _, s := range c.Servers {
-		if _, errs, code := cluster.CLIOf(t, released, nil, "server", "check-config", "--config", s.ConfigFile); code != 0 {
+		_, errs, code := cluster.CLIOf(t, released, nil, "server", "check-config", "--config", s.ConfigFile)
+		if code != 0 {
 			t.Fatalf("the configuration of %s: %s", s.Name, errs)
 		}
 	}
