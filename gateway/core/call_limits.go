@@ -73,5 +73,13 @@ func (x *limitsCall) finish() {
 	if x.pending == nil {
 		x.pending = x.shards()
 	}
-	x.respond(&placementv1.AwaitLimitsResponse{PendingShards: slices.Clone(x.pending)}, nil)
+	applying := 0
+	for _, rpc := range x.rpcs {
+		if rpc.Pending() && rpc.Frozen {
+			applying++
+		}
+	}
+	x.respond(&placementv1.AwaitLimitsResponse{
+		PendingShards: slices.Clone(x.pending), Applying: applying > 0 && applying == len(x.pending),
+	}, nil)
 }

@@ -16,6 +16,9 @@ import (
 // metaShard is the ID of the meta shard.
 const metaShard = 0
 
+// maxRound bounds a round in which a shard responds but does not confirm, such as a shard whose leader gets no map.
+const maxRound = time.Minute
+
 // admin forwards a permitted call of PlacementService. After a change of the limits it waits for the lock shards.
 func (s *Service) admin(ctx context.Context, method api.Method, req proto.Message) (proto.Message, error) {
 	resp, err := s.cfg.Admin(ctx, method, req)
@@ -71,12 +74,28 @@ func awaitLimits(
 	return round(ctx, max(generation, latest.Map.GetGeneration()))
 }
 
-// checkLimits runs one round. If the core fails the call, no lock shard has confirmed.
+// checkLimits runs one round. The sweep of many locks can outlast a call of the core, so it repeats that call while the
+// shards are applying the limits. If the core fails the first call, no lock shard has confirmed.
 func (s *Service) checkLimits(ctx context.Context, generation uint64) (pending []uint32) {
-	c := &core.Call{Request: &placementv1.AwaitLimitsRequest{Generation: generation}}
-	core.NewReader(s.cfg.Tokens, api.Caller{}.String(), 0).Prepare(c)
-	if r, ok := s.cfg.Loop.Call(ctx, c).Response.(*placementv1.AwaitLimitsResponse); ok {
-		return r.PendingShards
+	for start := time.Now(); ctx.Err() == nil && time.Since(start) < maxRound; {
+		c := &core.Call{Request: &placementv1.AwaitLimitsRequest{Generation: generation}}
+		core.NewReader(s.cfg.Tokens, api.Caller{}.String(), 0).Prepare(c)
+		r, ok := s.cfg.Loop.Call(ctx, c).Response.(*placementv1.AwaitLimitsResponse)
+		if !ok {
+			break
+		}
+		if pending == nil {
+			pending = r.PendingShards
+		}
+		pending = slices.DeleteFunc(slices.Clone(pending), func(id uint32) bool {
+			return !slices.Contains(r.PendingShards, id)
+		})
+		if !r.Applying || len(pending) == 0 {
+			return pending
+		}
+	}
+	if pending != nil {
+		return pending
 	}
 	resp, _ := s.cfg.Admin(ctx, placementv1.PlacementService_GetMap_FullMethodName, new(placementv1.GetMapRequest))
 	cached, _ := resp.(*placementv1.GetMapResponse)
