@@ -22,8 +22,9 @@ type State struct {
 	// Unchecked names the subjects whose input is missing or incomplete, such as "deadlocks".
 	Unchecked []string
 
-	all    []node // cached by nodes
-	faults []edge // cached by edges
+	all        []node   // cached by nodes
+	faults     []edge   // cached by edges
+	allServers []server // cached by servers
 }
 
 // Kind groups the findings that lead to the same action. Its value is the anchor of their entry in the runbook.
@@ -45,6 +46,7 @@ const (
 	FrequentElections     Kind = "frequent-elections"
 	ResourceFull          Kind = "resource-full"
 	CertificateOrKey      Kind = "certificate-or-key"
+	SettingsDiffer        Kind = "settings-differ"
 	ClockSkew             Kind = "clock-skew"
 	GatewayDown           Kind = "gateway-down"
 	OperationStuck        Kind = "operation-stuck"
@@ -150,7 +152,8 @@ var rules = []struct {
 	{CertificateOrKey, "credential-due", dueCredentials},
 	{CertificateOrKey, "tls-failing", tlsFails.find},
 	{CertificateOrKey, "reload-failed", failedReloads},
-	{CertificateOrKey, "wrong-key", wrongKeys},
+	{SettingsDiffer, "setting-differs", differentSettings},
+	{SettingsDiffer, "spelling-differs", differentSpellings},
 	{ClockSkew, "server-clock", skewedClocks},
 	{ClockSkew, "caller-clock", skewedCaller},
 	{ClockSkew, "tokens-ahead", tokensAhead},
@@ -165,6 +168,9 @@ var rules = []struct {
 	{WrongHomeRegion, "wrong-home-region", wrongHomeRegions},
 	{MaintenanceUnfinished, "zones-incomplete", incompleteZones},
 	{MaintenanceUnfinished, "version-skew", versionSkew},
+	{MaintenanceUnfinished, "upgrade-unfinalized", unfinalizedUpgrade},
+	{MaintenanceUnfinished, "rotation-unfinished", unfinishedRotation},
+	{MaintenanceUnfinished, "node-drained", eachNode(drainedNode)},
 	{MaintenanceUnfinished, "balancer-paused", balancerPaused},
 }
 

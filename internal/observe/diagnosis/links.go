@@ -311,27 +311,9 @@ func lateLinks(s *State) []Finding {
 	}}
 }
 
-// wrongKeys reports the nodes whose cluster key differs from that of the majority.
-func wrongKeys(s *State) []Finding {
-	odd := s.nodes(func(n node) bool { return n.status.GetKeyDiffers() })
-	if len(odd) == 0 {
-		return nil
-	}
-	if rest := s.nodes(func(n node) bool { return n.responds() && !n.status.KeyDiffers }); len(rest) < len(odd) {
-		odd = rest
-	}
-	p := s.placeOf(odd)
-	return []Finding{{
-		Severity: Warning, Object: p.name, Nodes: names(odd),
-		Cause:    fmt.Sprintf("The cluster key of %v differs from that of the other nodes.", p),
-		Advice:   "Copy the cluster_key_file of another node there. It is reloaded without a restart.",
-		Commands: []string{command("node show", "", odd[0].Name)},
-	}}
-}
-
 // strangers reports the nodes that gossip with the cluster, but do not belong to it.
 func strangers(s *State) (found []Finding) {
-	seen, membersDiffer := map[string]bool{}, len(wrongKeys(s)) > 0
+	seen, membersDiffer := map[string]bool{}, s.keysClash()
 	for _, n := range s.nodes(node.responds) {
 		for _, x := range n.status.Strangers {
 			key := cmp.Or(x.ClusterId, x.Address)

@@ -97,11 +97,14 @@ func names(nodes []node) (all []string) {
 	return all
 }
 
-func listNames(all []string) string {
+func listNames(all []string) string { return joinListed(all, ", ") }
+
+// joinListed joins the first items, and counts the others.
+func joinListed(all []string, separator string) string {
 	if len(all) > maxListedNodes {
-		all = append(slices.Clone(all[:maxListedNodes]), "...")
+		all = append(slices.Clone(all[:maxListedNodes]), fmt.Sprintf("and %d more", len(all)-maxListedNodes))
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(all, separator)
 }
 
 // place is a set of nodes, under the name of the region or zone that it fills.

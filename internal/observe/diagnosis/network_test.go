@@ -228,7 +228,8 @@ var causeCases = []struct {
 	{func(f *fixture) {
 		f.nodes[1].KeyDiffers, f.nodes[2].KeyDiffers, f.link(1, 2).GossipSilentMs = true, true, longMS
 		f.nodes[1].Strangers = []*placementv1.Stranger{{Address: "10.0.0.1"}}
-	}, CertificateOrKey, "node n1 differs"},
+		f.share(ClusterKeySetting, "primary a", "primary b", "primary b")
+	}, SettingsDiffer, "primary a on node n1; primary b on nodes n2, n3"},
 	{func(f *fixture) {
 		f.nodes[1].Strangers = []*placementv1.Stranger{{Address: "x:1", Name: "n1", ClusterId: "c2"}}
 	},

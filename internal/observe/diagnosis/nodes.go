@@ -2,9 +2,7 @@ package diagnosis
 
 import (
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -106,7 +104,7 @@ func nodeStopping(s *State, n node) *Finding {
 
 // nodeNotReady covers the reasons that a node gives itself. The other reasons of health.Verdict have their own rules.
 func nodeNotReady(s *State, n node) *Finding {
-	if n.status.GetNotReady() == "" || s.unavailable() || s.hasLinkFailure() || len(wrongKeys(s)) > 0 ||
+	if n.status.GetNotReady() == "" || s.unavailable() || s.hasLinkFailure() || s.keysClash() ||
 		nodeStopping(s, n) != nil || s.expiredCertificate(s.serverOf(n)) != nil {
 		return nil
 	}
@@ -129,26 +127,6 @@ func slowDisk(s *State, n node) *Finding {
 		Advice:   "Look for another process on the same disk, or an exhausted IOPS allowance.",
 		Commands: []string{command("node show", "", n.Name)},
 	}
-}
-
-func versionSkew(s *State) []Finding {
-	nodes := make(map[string]int)
-	for _, st := range s.Cluster.Nodes {
-		if st.Reachable {
-			nodes[st.Version]++
-		}
-	}
-	if len(nodes) < 2 {
-		return nil
-	}
-	var parts []string
-	for _, v := range slices.Sorted(maps.Keys(nodes)) {
-		parts = append(parts, v+" on "+plural(nodes[v], "node"))
-	}
-	return []Finding{{
-		Severity: Warning, Cause: "The nodes run different versions: " + strings.Join(parts, ", ") + ".",
-		Advice: "Finish the upgrade or roll it back.", Commands: []string{command("cluster status", "")},
-	}}
 }
 
 // formatLong formats a duration in days, hours or minutes, rounded down.

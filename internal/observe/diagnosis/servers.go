@@ -26,10 +26,12 @@ const (
 
 // server is a node or a standalone gateway.
 type server struct {
-	role, name   string
-	running      bool
-	certificates []*placementv1.Certificate
-	process      *placementv1.ProcessStatus
+	role, name string
+	// A gateway has no zone. The version of a node that does not respond is empty.
+	region, zone, version string
+	running               bool
+	certificates          []*placementv1.Certificate
+	process               *placementv1.ProcessStatus
 	// skew is the offset of its clock from the median of the nodes.
 	skew time.Duration
 }
@@ -48,14 +50,25 @@ func (v server) finding(severity Severity, cause, advice string) Finding {
 
 // serverOf takes the certificates of a node that does not respond from its last beacon. It does not set skew.
 func (s *State) serverOf(n node) server {
+	v := server{role: "node", name: n.Name, region: n.Region, zone: n.Zone}
 	if n.responds() {
-		return server{"node", n.Name, true, n.status.Certificates, n.status.Process, 0}
+		v.running, v.version, v.certificates, v.process = true, n.status.Version, n.status.Certificates, n.status.Process
+		return v
 	}
 	x, _ := s.symptomOf(n)
-	return server{"node", n.Name, x == running, s.lastBeacon(n).GetCertificates(), nil, 0}
+	v.running, v.certificates = x == running, s.lastBeacon(n).GetCertificates()
+	return v
 }
 
-func (s *State) servers() (all []server) {
+// servers returns the nodes and the standalone gateways that are not down. The caller may modify the slice.
+func (s *State) servers() []server {
+	if s.allServers == nil {
+		s.allServers = s.listServers()
+	}
+	return slices.Clone(s.allServers)
+}
+
+func (s *State) listServers() (all []server) {
 	skews := map[uint64]time.Duration{}
 	for _, n := range s.nodes(anyNode) {
 		v := s.serverOf(n)
@@ -65,7 +78,10 @@ func (s *State) servers() (all []server) {
 	for _, g := range s.Cluster.Gateways {
 		if !g.Embedded && health.GatewayState(g) != health.Down {
 			skew := time.Duration(g.ClockOffsetMs)*time.Millisecond + skews[g.ReportedTo]
-			all = append(all, server{"gateway", g.Name, true, g.Certificates, g.Process, skew})
+			all = append(all, server{
+				role: "gateway", name: g.Name, region: g.Region, version: g.Version, running: true,
+				certificates: g.Certificates, process: g.Process, skew: skew,
+			})
 		}
 	}
 	return all

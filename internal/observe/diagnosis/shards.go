@@ -122,19 +122,6 @@ func frequentElections(s *State) []Finding {
 	}}
 }
 
-func balancerPaused(s *State) []Finding {
-	b := s.Cluster.Map.Settings.GetBalance()
-	if b.GetPausedBy() == "" {
-		return nil
-	}
-	return []Finding{{
-		Severity: Warning,
-		Cause: fmt.Sprintf("The balancer was paused by %s (%q), so failed nodes are not repaired.",
-			b.PausedBy, b.PauseReason),
-		Advice: "Resume it when the maintenance is over.", Commands: []string{command("shard balance resume", "")},
-	}}
-}
-
 // listShards returns a phrase such as "2 of 5 shards (3, 4)".
 func listShards(ids []uint32, total uint32) string {
 	var listed []string

@@ -49,6 +49,6 @@ func residentBytes() uint64 {
 func (s *Server) processStatus() *placementv1.ProcessStatus {
 	return &placementv1.ProcessStatus{
 		CpuCores: s.cpu.read(), Cpus: uint32(runtime.GOMAXPROCS(0)), ResidentBytes: residentBytes(),
-		ReloadErrors: s.watcher.errors(),
+		ReloadErrors: s.watcher.errors(), SharedSettings: s.sharedSettings(),
 	}
 }

@@ -53,6 +53,8 @@ type Server struct {
 	registry *prometheus.Registry
 	monitor  *monitor.Monitor
 	logTail  logTail
+	// sharedSettings follows the reloaded files.
+	sharedSettings func() []*placementv1.SharedSetting
 }
 
 // Start starts the configured components. On success, all listeners are open.
@@ -155,6 +157,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		return err
 	}
 	keys := s.openKeys(c)
+	s.sharedSettings = func() []*placementv1.SharedSetting { return sharedSettings(&c.Config, keys.Keys(), certs) }
 	s.monitor = monitor.New(monitor.Config{
 		Server: c.Name, HasShards: c.Mode == config.ModeNode, Logger: s.log, Registry: reg,
 	})

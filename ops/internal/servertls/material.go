@@ -120,6 +120,7 @@ func rootOf(verified [][]*x509.Certificate) *x509.Certificate { return verified[
 type authorities struct {
 	pool     *x509.CertPool
 	keys     map[string]bool   // public keys, which stay the same when a CA's certificate is renewed
+	names    []string          // the common name and the start of the key's hash, of each CA
 	expiring *x509.Certificate // the first to expire
 }
 
@@ -128,9 +129,10 @@ func parseAuthorities(text string) (authorities, error) {
 	if err != nil {
 		return authorities{}, err
 	}
-	a := authorities{pki.NewPool(certs), map[string]bool{}, firstToExpire(certs)}
+	a := authorities{pool: pki.NewPool(certs), keys: map[string]bool{}, expiring: firstToExpire(certs)}
 	for _, c := range certs {
 		a.keys[string(c.RawSubjectPublicKeyInfo)] = true
+		a.names = append(a.names, fmt.Sprintf("%.64q (%s)", c.Subject.CommonName, policy.HashKey(c).Abbreviated()))
 	}
 	return a, nil
 }

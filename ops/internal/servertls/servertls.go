@@ -232,6 +232,13 @@ func (s *Source) Certificates() []*placementv1.Certificate {
 	}
 }
 
+// Authorities names the loaded CAs of peers and of clients. The renewal of a CA's certificate keeps its name. The
+// caller must not modify the results.
+func (s *Source) Authorities() (peers, clients []string) {
+	m := s.current.Load()
+	return m.peers.names, m.clients.names
+}
+
 // Export is a scrape.Func.
 func (s *Source) Export(m scrape.Metrics) {
 	expiry := m.Labeled("mortise_tls_expiry_timestamp_seconds",

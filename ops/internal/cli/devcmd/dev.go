@@ -50,6 +50,7 @@ type devFlags struct {
 	strictOnly []string
 	redis      config.Redis // --redis sets only the primaries
 	environ    []string
+	tokenHash  string // of the console's token
 	// Whether each flag was set explicitly.
 	nodesSet, regionsSet bool
 }
@@ -283,13 +284,6 @@ func (a app) gatewayConfig(f *devFlags, nodes []*devNode) (_ *config.Loaded, err
 	gw.Name, gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = gatewayName, f.grpc, f.http, "warn"
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
-	}
-	if f.secure {
-		hash, err := f.issueToken()
-		if err != nil {
-			return nil, err
-		}
-		gw.Auth.Superusers = append(gw.Auth.Superusers, hash)
 	}
 	if f.pprof {
 		gw.PprofListen, err = a.pprofAddress(f, "dev")

@@ -68,6 +68,9 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 		if err := f.issueCerts(); err != nil {
 			return nil, err
 		}
+		if err := f.loadToken(); err != nil {
+			return nil, err
+		}
 	}
 	if len(old) > 0 {
 		for i := range old {

@@ -2,10 +2,13 @@ package devcmd
 
 import (
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -54,11 +57,16 @@ func (f *devFlags) issueCerts() error {
 
 func (f *devFlags) tokenFile() string { return filepath.Join(f.data, "console.token") }
 
-// issueToken writes a new bearer token for the console, and returns its hash. A token is easier to give to a browser
-// than a client certificate.
-func (f *devFlags) issueToken() (hash string, err error) {
-	token := cli.NewToken()
-	return policy.HashToken(token).String(), atomicfile.Write(f.tokenFile(), []byte(token+"\n"), 0o600)
+// loadToken reads or creates the bearer token for the console, which is easier to give to a browser than a client
+// certificate. The token outlasts a restart, because the stored configurations of the nodes list its hash.
+func (f *devFlags) loadToken() error {
+	text, err := os.ReadFile(f.tokenFile())
+	if errors.Is(err, fs.ErrNotExist) {
+		text = []byte(cli.NewToken() + "\n")
+		err = atomicfile.Write(f.tokenFile(), text, 0o600)
+	}
+	f.tokenHash = policy.HashToken(strings.TrimSpace(string(text))).String()
+	return err
 }
 
 // signInHint returns the text that follows the console's URL.
@@ -76,7 +84,7 @@ func (f *devFlags) serverConfig() config.Config {
 	if f.secure {
 		c.TLS.CAFile, _ = f.certs().Files("ca")
 		c.TLS.CertFile, c.TLS.KeyFile = f.certs().Files("node-dev")
-		c.Auth.Superusers = []string{devClient}
+		c.Auth.Superusers = []string{devClient, f.tokenHash}
 	}
 	return c
 }

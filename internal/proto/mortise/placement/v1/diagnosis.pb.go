@@ -1238,9 +1238,11 @@ type ProcessStatus struct {
 	Cpus          uint32  `protobuf:"varint,2,opt,name=cpus,proto3" json:"cpus,omitempty"`
 	ResidentBytes uint64  `protobuf:"varint,3,opt,name=resident_bytes,json=residentBytes,proto3" json:"resident_bytes,omitempty"`
 	// Why changed TLS or key files cannot be loaded.
-	ReloadErrors  []string `protobuf:"bytes,4,rep,name=reload_errors,json=reloadErrors,proto3" json:"reload_errors,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ReloadErrors []string `protobuf:"bytes,4,rep,name=reload_errors,json=reloadErrors,proto3" json:"reload_errors,omitempty"`
+	// The settings in effect that must be equal on all servers that use them.
+	SharedSettings []*SharedSetting `protobuf:"bytes,5,rep,name=shared_settings,json=sharedSettings,proto3" json:"shared_settings,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ProcessStatus) Reset() {
@@ -1301,6 +1303,77 @@ func (x *ProcessStatus) GetReloadErrors() []string {
 	return nil
 }
 
+func (x *ProcessStatus) GetSharedSettings() []*SharedSetting {
+	if x != nil {
+		return x.SharedSettings
+	}
+	return nil
+}
+
+// SharedSetting is a server's value of a setting, in a form that reveals no secret.
+type SharedSetting struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key in the configuration, such as tls.ca_file.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Sorted, and empty if the setting is unset. The form must stay the same in later builds, which are compared too.
+	Values []string `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
+	// The value is a digest under the primary cluster key, so it is comparable only among servers with the same keys.
+	Keyed         bool `protobuf:"varint,3,opt,name=keyed,proto3" json:"keyed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SharedSetting) Reset() {
+	*x = SharedSetting{}
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SharedSetting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SharedSetting) ProtoMessage() {}
+
+func (x *SharedSetting) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SharedSetting.ProtoReflect.Descriptor instead.
+func (*SharedSetting) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SharedSetting) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SharedSetting) GetValues() []string {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *SharedSetting) GetKeyed() bool {
+	if x != nil {
+		return x.Keyed
+	}
+	return false
+}
+
 // GatewayStatus is the report that a gateway sends to one node every 2 s.
 type GatewayStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1343,7 +1416,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1428,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1441,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -1554,7 +1627,7 @@ type ExpiringCredential struct {
 
 func (x *ExpiringCredential) Reset() {
 	*x = ExpiringCredential{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1639,7 @@ func (x *ExpiringCredential) String() string {
 func (*ExpiringCredential) ProtoMessage() {}
 
 func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1652,7 @@ func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
 func (*ExpiringCredential) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExpiringCredential) GetIdentity() string {
@@ -1622,7 +1695,7 @@ type FailureStreak struct {
 
 func (x *FailureStreak) Reset() {
 	*x = FailureStreak{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1634,7 +1707,7 @@ func (x *FailureStreak) String() string {
 func (*FailureStreak) ProtoMessage() {}
 
 func (x *FailureStreak) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1647,7 +1720,7 @@ func (x *FailureStreak) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureStreak.ProtoReflect.Descriptor instead.
 func (*FailureStreak) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FailureStreak) GetReason() string {
@@ -1766,12 +1839,17 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\agateway\x18\x03 \x01(\bR\agateway\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06exited\x18\x05 \x01(\bR\x06exited\x12\x15\n" +
-	"\x06age_ms\x18\x06 \x01(\x04R\x05ageMs\"\x8c\x01\n" +
+	"\x06age_ms\x18\x06 \x01(\x04R\x05ageMs\"\xda\x01\n" +
 	"\rProcessStatus\x12\x1b\n" +
 	"\tcpu_cores\x18\x01 \x01(\x01R\bcpuCores\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12%\n" +
 	"\x0eresident_bytes\x18\x03 \x01(\x04R\rresidentBytes\x12#\n" +
-	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\x86\b\n" +
+	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\x12L\n" +
+	"\x0fshared_settings\x18\x05 \x03(\v2#.mortise.placement.v1.SharedSettingR\x0esharedSettings\"Q\n" +
+	"\rSharedSetting\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06values\x18\x02 \x03(\tR\x06values\x12\x14\n" +
+	"\x05keyed\x18\x03 \x01(\bR\x05keyed\"\x86\b\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -1846,7 +1924,7 @@ func file_mortise_placement_v1_diagnosis_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_diagnosis_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(MemoryPressure)(0),           // 0: mortise.placement.v1.MemoryPressure
 	(LinkStanding)(0),             // 1: mortise.placement.v1.LinkStanding
@@ -1865,14 +1943,15 @@ var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(*Stranger)(nil),              // 14: mortise.placement.v1.Stranger
 	(*Refusal)(nil),               // 15: mortise.placement.v1.Refusal
 	(*ProcessStatus)(nil),         // 16: mortise.placement.v1.ProcessStatus
-	(*GatewayStatus)(nil),         // 17: mortise.placement.v1.GatewayStatus
-	(*ExpiringCredential)(nil),    // 18: mortise.placement.v1.ExpiringCredential
-	(*FailureStreak)(nil),         // 19: mortise.placement.v1.FailureStreak
-	nil,                           // 20: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	(*SharedSetting)(nil),         // 17: mortise.placement.v1.SharedSetting
+	(*GatewayStatus)(nil),         // 18: mortise.placement.v1.GatewayStatus
+	(*ExpiringCredential)(nil),    // 19: mortise.placement.v1.ExpiringCredential
+	(*FailureStreak)(nil),         // 20: mortise.placement.v1.FailureStreak
+	nil,                           // 21: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 }
 var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	0,  // 0: mortise.placement.v1.MemoryStatus.pressure:type_name -> mortise.placement.v1.MemoryPressure
-	20, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	21, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 	2,  // 2: mortise.placement.v1.Link.failure:type_name -> mortise.placement.v1.LinkFailure
 	12, // 3: mortise.placement.v1.Link.beacon:type_name -> mortise.placement.v1.Beacon
 	1,  // 4: mortise.placement.v1.Link.standing:type_name -> mortise.placement.v1.LinkStanding
@@ -1880,19 +1959,20 @@ var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	11, // 6: mortise.placement.v1.Beacon.link:type_name -> mortise.placement.v1.Link
 	13, // 7: mortise.placement.v1.Beacon.slowness:type_name -> mortise.placement.v1.Slowness
 	3,  // 8: mortise.placement.v1.Slowness.resource:type_name -> mortise.placement.v1.SlowResource
-	16, // 9: mortise.placement.v1.GatewayStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	4,  // 10: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	11, // 11: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
-	10, // 12: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	9,  // 13: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	5,  // 14: mortise.placement.v1.GatewayStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	19, // 15: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
-	18, // 16: mortise.placement.v1.GatewayStatus.expiring_credentials:type_name -> mortise.placement.v1.ExpiringCredential
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	17, // 9: mortise.placement.v1.ProcessStatus.shared_settings:type_name -> mortise.placement.v1.SharedSetting
+	16, // 10: mortise.placement.v1.GatewayStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	4,  // 11: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	11, // 12: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
+	10, // 13: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	9,  // 14: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	5,  // 15: mortise.placement.v1.GatewayStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	20, // 16: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
+	19, // 17: mortise.placement.v1.GatewayStatus.expiring_credentials:type_name -> mortise.placement.v1.ExpiringCredential
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
@@ -1908,7 +1988,7 @@ func file_mortise_placement_v1_diagnosis_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_diagnosis_proto_rawDesc), len(file_mortise_placement_v1_diagnosis_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   17,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
