@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -65,9 +66,9 @@ func evaluated(st *placementv1.ClusterStatusResponse) *placementv1.ClusterStatus
 
 func TestHoldCounts(t *testing.T) {
 	for want, leads := range map[string]map[uint32]bool{
-		"4 holds, 2 waiters": {0: true, 1: true},
-		"2 holds, 1 waiter, excluding 1 shard without a leader":  {0: true},
-		"holds and waiters: unknown while no shard has a leader": nil,
+		"4 holds, 2 waiters in the strict tier":                                    {0: true, 1: true},
+		"2 holds, 1 waiter in the strict tier, excluding 1 shard without a leader": {0: true},
+		"holds and waiters: unknown while no shard has a leader":                   nil,
 	} {
 		f := &fakeCluster{status: statusOf(leads, nil)}
 		if got := run(t, serveFake(t, f), "cluster", "status").out; !strings.Contains(got, "\n"+want+"\n") {
@@ -137,6 +138,38 @@ func TestStatusWaitsOnlyForStartingGateways(t *testing.T) {
 		s := run(t, serveFake(t, f), "cluster", "status", "--wait=2s")
 		if s.err != nil || strings.Contains(s.errs, "gateway edge is starting") != waits {
 			t.Errorf("uptime %d ms: got %v, and %q", uptimeMS, s.err, s.errs)
+		}
+	}
+}
+
+func TestStatusStatesOnlyWhatItKnows(t *testing.T) {
+	for name, c := range map[string]struct {
+		line   string
+		change func(*placementv1.ClusterStatusResponse)
+		want   string
+	}{
+		"the fast tier is not counted": {"cluster status", nil, "4 holds, 2 waiters in the strict tier\n"},
+		"a gateway that is down has no load": {"cluster status", func(st *placementv1.ClusterStatusResponse) {
+			st.Gateways = []*placementv1.GatewayStatus{{Name: "edge", AgeMs: 60_000, Streams: 77, Version: "v1"}}
+		}, `edge +down( +-){6} +v1 +-\n`},
+		"a healthy cluster has a finding": {"cluster status", func(st *placementv1.ClusterStatusResponse) {
+			st.Nodes[0].DiskFreeBytes = 1 << 30
+		}, `(?s)healthy; 1 finding needs attention\n.*warning: The disk of node n1`},
+		"no placement driver": {"cluster status", func(st *placementv1.ClusterStatusResponse) {
+			st.Shards[0].LeaderNode = 0
+		}, `(?s)n2 +up( +-){3} +0/2 +- +- .*balancer, loads and operators: unknown`},
+		"checks that did not run": {"cluster diagnose", nil, `^no findings, but not everything was checked\n$`},
+		"a problem without a finding": {"cluster diagnose", func(st *placementv1.ClusterStatusResponse) {
+			st.Health.State, st.Health.Summary = placementv1.HealthState_HEALTH_STATE_DEGRADED, "serving; odd"
+		}, `^the cluster is not healthy, for an unknown cause: serving; odd\n$`},
+	} {
+		st := statusOf(map[uint32]bool{0: true, 1: true}, nil)
+		if c.change != nil {
+			c.change(st)
+		}
+		got := run(t, serveFake(t, &fakeCluster{status: st}), strings.Fields(c.line)...).out
+		if !regexp.MustCompile(c.want).MatchString(got) {
+			t.Errorf("%s: want %s in:\n%s", name, c.want, got)
 		}
 	}
 }

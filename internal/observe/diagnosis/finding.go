@@ -2,6 +2,7 @@ package diagnosis
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -15,8 +16,9 @@ type State struct {
 	Cluster *placementv1.ClusterStatusResponse
 	Loads   *placementv1.LoadsResponse
 	Pins    *placementv1.ListPinsResponse
-	Clients *placementv1.GetUsageResponse
 	Waits   *Graph
+	// Clients and Prefixes have the subjects with the most rejections. Prefixes has only those with a quota.
+	Clients, Prefixes *placementv1.GetUsageResponse
 	// Placement is the status of the placement driver.
 	Placement *placementv1.PlacementStatusResponse
 	// Unchecked names the subjects whose input is missing or incomplete, such as "deadlocks".
@@ -97,7 +99,7 @@ const RunbookPath = "/ui/docs/operate/runbook.md"
 // Runbook returns the path and anchor of the finding's runbook entry.
 func (f Finding) Runbook() string { return RunbookPath + "#" + string(f.Kind) }
 
-// maxPerRule bounds the findings of one rule.
+// maxPerRule bounds the findings of one rule that are listed individually.
 const maxPerRule = 10
 
 // rule returns the findings for one cause, without their Kind and Rule.
@@ -191,19 +193,37 @@ func Rules() map[string]Kind {
 	return all
 }
 
-// Findings returns the problems of a cluster, the most severe first and at most ten of each rule. It does not modify s.
+// Findings returns the problems of a cluster, the most severe first. It does not modify s.
 func Findings(s State) (all []Finding) {
 	bySeverity := func(a, b Finding) int { return cmp.Compare(a.Severity, b.Severity) }
 	for _, r := range rules {
 		found := r.find(&s)
 		slices.SortStableFunc(found, bySeverity)
-		for _, f := range found[:min(len(found), maxPerRule)] {
+		for _, f := range abridge(found) {
 			f.Kind, f.Rule = r.kind, r.name
 			all = append(all, f)
 		}
 	}
 	slices.SortStableFunc(all, bySeverity)
 	return all
+}
+
+// abridge replaces the findings beyond maxPerRule by one that counts them. found must be sorted by severity. The count
+// is a lower bound, because the inputs of several rules are limited too.
+func abridge(found []Finding) []Finding {
+	if len(found) <= maxPerRule+1 {
+		return found
+	}
+	rest := found[maxPerRule:]
+	f := Finding{
+		Severity: rest[0].Severity, Advice: "Resolve the other findings of this kind, and diagnose again.",
+		Cause: fmt.Sprintf("At least %d more findings are not listed. The first of them is: %s",
+			len(rest), rest[0].Cause),
+	}
+	for _, x := range rest {
+		f.Nodes = append(f.Nodes, x.Nodes...)
+	}
+	return append(found[:maxPerRule], f)
 }
 
 // command returns the command line "mortise verb args flags". Only the args are quoted.

@@ -3,6 +3,7 @@ package diagnosis
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -263,5 +264,21 @@ func TestShellQuote(t *testing.T) {
 		if got := ShellQuote(s); got != want {
 			t.Errorf("%s: got %s, want %s", s, got, want)
 		}
+	}
+}
+
+// TestOmittedFindingsAreCounted also checks that the views of one node, which filter by Nodes, do not appear clean.
+func TestOmittedFindingsAreCounted(t *testing.T) {
+	f := newFixture()
+	for i := 4; i <= maxPerRule+3; i++ {
+		f.add("eu", "", fmt.Sprint("n", i))
+	}
+	for _, n := range f.nodes {
+		n.WriteError = "read-only"
+	}
+	found := slices.DeleteFunc(f.findings(), func(x Finding) bool { return x.Kind != DiskFault })
+	last := found[len(found)-1]
+	if !strings.HasPrefix(last.Cause, "At least 3 more") || fmt.Sprint(last.Nodes) != "[n11 n12 n13]" {
+		t.Errorf("got %+v", last)
 	}
 }

@@ -2,6 +2,7 @@ package diagnosis
 
 import (
 	"fmt"
+	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
@@ -44,8 +45,10 @@ func unfinishedRotation(s *State) []Finding {
 	}}
 }
 
+// drainedNode leaves a node that still leads shards to stuckNodes.
 func drainedNode(_ *State, n node) *Finding {
-	if n.State != placementv1.NodeState_NODE_STATE_DRAINING || !n.responds() {
+	if n.State != placementv1.NodeState_NODE_STATE_DRAINING || !n.responds() ||
+		slices.ContainsFunc(n.status.Replicas, isLeader) {
 		return nil
 	}
 	return &Finding{

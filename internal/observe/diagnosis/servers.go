@@ -52,7 +52,8 @@ func (v server) finding(severity Severity, cause, advice string) Finding {
 func (s *State) serverOf(n node) server {
 	v := server{role: "node", name: n.Name, region: n.Region, zone: n.Zone}
 	if n.responds() {
-		v.running, v.version, v.certificates, v.process = true, n.status.Version, n.status.Certificates, n.status.Process
+		v.running, v.version = true, n.status.Version
+		v.certificates, v.process = n.status.Certificates, n.status.Process
 		return v
 	}
 	x, _ := s.symptomOf(n)

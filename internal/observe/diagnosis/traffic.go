@@ -63,16 +63,33 @@ func hotNames(s *State) (found []Finding) {
 	return found
 }
 
+// throttledClients reports the prefixes and clients whose requests are rejected. A rejection counts for its client and
+// for its prefixes, whichever quota caused it, so a finding does not claim that its subject exceeds a quota.
 func throttledClients(s *State) (found []Finding) {
+	add := func(scope string, u *placementv1.Usage) {
+		if u.RejectedRate < minRejectedRate {
+			return
+		}
+		f := Finding{
+			Severity: Warning, Object: u.Subject,
+			Cause: fmt.Sprintf("Quotas reject %.0f of the %.0f requests/s of %s %s, which has a quota.",
+				u.RejectedRate, u.Rate, scope, u.Subject),
+			Advice:   "Ask its owner whether the load is intended, and raise the quota if it is.",
+			Commands: []string{command("quota usage", "")},
+		}
+		if u.Quota == nil {
+			f.Cause = fmt.Sprintf("The quotas of its locks reject %.0f of the %.0f requests/s of %s %s.",
+				u.RejectedRate, u.Rate, scope, u.Subject)
+		}
+		found = append(found, f)
+	}
+	for _, u := range s.Prefixes.GetUsage() {
+		add("prefix", u)
+	}
+	explained := len(found) > 0
 	for _, u := range s.Clients.GetUsage() {
-		if u.RejectedRate >= minRejectedRate {
-			found = append(found, Finding{
-				Severity: Warning, Object: u.Subject,
-				Cause: fmt.Sprintf("Client %s exceeds a quota: %.0f of its %.0f requests/s are rejected.",
-					u.Subject, u.RejectedRate, u.Rate),
-				Advice:   "Ask the client's owner whether the load is intended, and raise the quota if it is.",
-				Commands: []string{command("quota usage", "")},
-			})
+		if u.Quota != nil || !explained {
+			add("client", u)
 		}
 	}
 	return found

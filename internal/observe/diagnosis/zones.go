@@ -13,7 +13,7 @@ func incompleteZones(s *State) (found []Finding) {
 			found = append(found, Finding{
 				Severity: Warning, Object: r.Region,
 				Cause:    fmt.Sprintf("Shards may not survive the loss of a zone. The setting %v.", err),
-				Advice:   "Finish the change of zones: restart the remaining nodes with their zones, one at a time.",
+				Advice:   "Restart the remaining nodes with their zones, one at a time, or add a node in a third zone.",
 				Commands: []string{command("node ls", "")},
 			})
 		}

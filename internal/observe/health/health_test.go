@@ -265,3 +265,15 @@ func TestDeadRegionIsNotServing(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestShardThatSpansRegionsCountsAtHome(t *testing.T) {
+	f := newFixture()
+	f.m.Nodes[1].Region, f.m.Nodes[2].Region, f.m.Shards[1].SurvivesRegion = "us", "za", true
+	f.replica(1, 1).Holds = 7
+	f.kill(3)
+	regions := Evaluate(f.m, f.nodes).Regions
+	const want = "serving; 1 of 1 shards are under-replicated: 1"
+	if eu, us := regions[0], regions[1]; eu.Holds != 7 || eu.Summary != want || us.Shards != 0 {
+		t.Errorf("got %v", regions)
+	}
+}

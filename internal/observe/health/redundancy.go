@@ -15,8 +15,7 @@ func (c *Cluster) missingRedundancy(h *placementv1.Health, shards []*placementv1
 		zoneBound = append(zoneBound, placement.ZoneBoundShards(c.m, region)...)
 	}
 	for i, s := range c.m.Shards {
-		inScope := h.Region == "" || placement.Scope(s) == h.Region
-		if !inScope || Spare(s) || shards[i].State != placementv1.ShardState_SHARD_STATE_HEALTHY {
+		if !countsIn(s, h.Region) || Spare(s) || shards[i].State != placementv1.ShardState_SHARD_STATE_HEALTHY {
 			continue
 		}
 		switch leader, _ := c.Leader(s); {

@@ -65,10 +65,16 @@ func (c *Cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 	return h
 }
 
+// countsIn reports whether a shard counts in a region, or in the cluster if region is empty. A lock shard counts in its
+// home region even if it spans regions, so that the regions' counts add up. The meta shard counts in no region.
+func countsIn(s *placementv1.Shard, region string) bool {
+	return region == "" || s.Id != 0 && s.Region == region
+}
+
 // countShards fills in the shard fields of h.
 func (c *Cluster) countShards(h *placementv1.Health, shards []*placementv1.ShardHealth) {
 	for i, s := range c.m.Shards {
-		if h.Region != "" && placement.Scope(s) != h.Region {
+		if !countsIn(s, h.Region) {
 			continue
 		}
 		leader, _ := c.Leader(s)

@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           cluster_name: *name
-          summary: An upgrade, a change of zones or a pause of the balancer has lasted for six hours.
+          summary: Maintenance, such as an upgrade or a drain, has been unfinished for six hours.
           runbook_url: *url
       - alert: MortiseShardInterrupted
         expr: |

@@ -185,7 +185,7 @@ func (g *globe) awaitSettled(home *region) {
 	started := time.Now()
 	g.awaitLeaders(home)
 	g.T.Logf("figure: the leaders were at home after %v", time.Since(started).Round(time.Second))
-	g.awaitOutput(`(?s): healthy\n.*global/ +`+home.name+` +region +yes.*meta shard leader: eu`, "cluster", "status")
+	g.awaitOutput(`(?s): healthy.*global/ +`+home.name+` +region +yes.*meta shard leader: eu`, "cluster", "status")
 }
 
 func freshName(prefix string) string { return fmt.Sprint(prefix, lastID.Add(1)) }

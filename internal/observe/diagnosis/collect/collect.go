@@ -84,13 +84,15 @@ func Complete(ctx context.Context, invoke Invoke, st *placementv1.ClusterStatusR
 			placementv1.PlacementService_ListPins_FullMethodName, &placementv1.ListPinsRequest{})
 		return s.Pins != nil
 	})
+	usage := func(scope placementv1.QuotaScope, withQuota bool) *placementv1.GetUsageResponse {
+		r, _ := call[*placementv1.GetUsageResponse](ctx, invoke, placementv1.PlacementService_GetUsage_FullMethodName,
+			&placementv1.GetUsageRequest{Scope: scope, Limit: topRows, WithQuota: withQuota, RejectedFirst: true})
+		return r
+	}
 	read("quotas", func() bool {
-		s.Clients, _ = call[*placementv1.GetUsageResponse](ctx, invoke,
-			placementv1.PlacementService_GetUsage_FullMethodName,
-			&placementv1.GetUsageRequest{
-				Scope: placementv1.QuotaScope_QUOTA_SCOPE_CLIENT, Limit: topRows, RejectedFirst: true,
-			})
-		return s.Clients != nil
+		s.Clients = usage(placementv1.QuotaScope_QUOTA_SCOPE_CLIENT, false)
+		s.Prefixes = usage(placementv1.QuotaScope_QUOTA_SCOPE_PREFIX, true)
+		return s.Clients != nil && s.Prefixes != nil
 	})
 	// The search scans every lock table. A cycle of two sessions has a queued acquire, unless both are first in pools.
 	if st.Health.Waits > 0 {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
@@ -36,9 +37,13 @@ func newClusterStatus(a app) *cobra.Command {
                redundancy or has a lagging replica
   unavailable  the meta shard or a shard with locks has no leader or no quorum
 
-Unavailable exits with 69; degraded with 0, or after --wait with 3. A paused
-balancer is reported but does not change the state. Holds and waiters are counted
-only in shards with a leader; shards_without_leader lists the others.
+A healthy cluster can have work left, such as an unfinalized upgrade or a setting
+that differs between servers. Those findings are listed, but --wait ignores them,
+because a rolling restart passes through such states. Only 'mortise cluster diagnose'
+also checks the clients' traffic.
+
+Unavailable exits with 69; degraded with 0, or after --wait with 3. Holds and waiters
+are counted only in shards with a leader; shards_without_leader lists the others.
 shards_without_quorum lists those with a leader but no quorum of up-to-date
 replicas.
 
@@ -62,7 +67,7 @@ Loads, the balancer and running operators need a leader of the meta shard.
 		_, err := a.Wait(ctx, func() (pending string, err error) {
 			if st, err = a.ClusterStatus(ctx); err != nil {
 				return cli.PendingIf(cli.Is(err, cli.Unreachable), err)
-			} else if st.Health.State != placementv1.HealthState_HEALTH_STATE_HEALTHY {
+			} else if !isHealthy(st) {
 				return st.Health.Summary, nil
 			}
 			return cmp.Or(untestedLinks(st), health.StartingGateway(st)), nil
@@ -80,13 +85,33 @@ Loads, the balancer and running operators need a leader of the meta shard.
 		case h.State == placementv1.HealthState_HEALTH_STATE_UNAVAILABLE:
 			return cli.Errorf(cli.Unreachable, next, "%d of %d shards are unavailable",
 				len(h.ShardsWithoutLeader)+len(h.ShardsWithoutQuorum), h.Shards)
-		case a.Waits() && h.State != placementv1.HealthState_HEALTH_STATE_HEALTHY:
+		case a.Waits() && !isHealthy(st):
 			return cli.Errorf(cli.Degraded, next, "the cluster is still degraded after %v", a.WaitLimit())
 		case a.Waits() && untestedLinks(st) != "":
 			return cli.Errorf(cli.Degraded, next, "after %v, %s", a.WaitLimit(), untestedLinks(st))
 		}
 		return nil
 	})
+}
+
+func isHealthy(st *placementv1.ClusterStatusResponse) bool {
+	return st.Health.State == placementv1.HealthState_HEALTH_STATE_HEALTHY
+}
+
+// leftToDo returns the continuation of the summary, and the lines that list the findings. The summary of a cluster
+// that is not healthy already names its problems.
+func leftToDo(st *placementv1.ClusterStatusResponse, found []finding) (remark, lines string) {
+	if !isHealthy(st) || len(found) == 0 {
+		return "", ""
+	}
+	remark = "; 1 finding needs attention"
+	if len(found) > 1 {
+		remark = fmt.Sprintf("; %d findings need attention", len(found))
+	}
+	for _, f := range found {
+		lines += fmt.Sprintf("%v: %s\n", f.Severity, f.Cause)
+	}
+	return remark, lines + "for the remedies, run 'mortise cluster diagnose'"
 }
 
 // untestedLinks describes the links that are too new for the next step of a rolling restart, or returns "".
@@ -104,7 +129,7 @@ func holdCounts(h *placementv1.Health) string {
 	if leaderless > 0 && leaderless == int(h.Shards) {
 		return "holds and waiters: unknown while no shard has a leader"
 	}
-	text := cli.Plural(int(h.Holds), "hold") + ", " + cli.Plural(int(h.Waits), "waiter")
+	text := cli.Plural(int(h.Holds), "hold") + ", " + cli.Plural(int(h.Waits), "waiter") + " in the strict tier"
 	if leaderless > 0 {
 		text += ", excluding " + cli.Plural(leaderless, "shard") + " without a leader"
 	}
@@ -124,6 +149,8 @@ type clusterStatusResult struct {
 	Nodes    []statusNodeRow
 	Gateways []gatewayRow  // only the standalone ones
 	Goals    []health.Goal // only those to survive the loss of a region
+	// Findings omits those that need the clients' traffic, such as deadlocks.
+	Findings []finding
 	// Placement is null while the meta shard has no leader.
 	Placement *placementRow
 }
@@ -163,11 +190,14 @@ func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusRespo
 		ClusterID: st.Map.ClusterId, Name: st.Map.Settings.GetDisplay().GetName(), MapGeneration: st.Map.Generation,
 		Health: st.Health, Regions: st.Regions, Goals: health.RegionGoals(st),
 	}
+	driver, loads := a.driverView(ctx, st)
+	r.Findings = findings(diagnosis.State{Now: time.Now(), Cluster: st, Placement: driver})
+	remark, work := leftToDo(st, r.Findings)
 	title := r.ClusterID
 	if r.Name != "" {
 		title = r.Name + cli.Parenthesize(r.ClusterID)
 	}
-	summary := fmt.Sprintf("cluster %s: %s\n%s, %s, map generation %d\n%s", title, r.Summary,
+	summary := fmt.Sprintf("cluster %s: %s\n%s, %s, map generation %d\n%s", title, r.Summary+remark,
 		cli.Plural(r.Health.Nodes, "node"), cli.Plural(r.Shards, "shard"), r.MapGeneration, holdCounts(r.Health))
 
 	regions := regionTable(nil)
@@ -178,7 +208,6 @@ func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusRespo
 	for _, g := range r.Goals {
 		goals.Add(cli.Quote(g.Prefix), g.Home, g.Survive, cli.IfSet(g.Met), g.Problem)
 	}
-	driver, loads := a.driverView(ctx, st)
 	p := placementState{driver, st.Map}
 	r.Nodes = statusNodeRows(st, p, loads, only)
 
@@ -186,16 +215,19 @@ func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusRespo
 	for _, g := range st.Gateways {
 		if state := health.GatewayState(g); !g.Embedded {
 			r.Gateways = append(r.Gateways, gatewayRow{g, state})
-			gateways.Add(g.Name, state, g.Region, g.Host, g.Address, g.Streams, cpu(g.Process), memory(g.Process),
-				g.Version, uptime(g.UptimeMs))
+			up := state != health.Down
+			gateways.Add(g.Name, state, g.Region, g.Host, g.Address, cli.If(up, g.Streams), cli.If(up, cpu(g.Process)),
+				cli.If(up, memory(g.Process)), g.Version, cli.If(up, uptime(g.UptimeMs)))
 		}
 	}
 
-	sections := []any{summary, regions.IfAny(), goals.IfAny(), nodeTable(r.Nodes).IfAny(), gateways.IfAny()}
+	sections := []any{summary, work, regions.IfAny(), goals.IfAny(), nodeTable(r.Nodes).IfAny(), gateways.IfAny()}
 	if driver != nil {
 		r.Placement = &placementRow{PlacementStatusResponse: driver}
 		balancer := describeBalance(driver.Balance) + "\nmeta shard leader: " + cli.NodeName(st.Map, driver.LeaderNode)
 		sections = append(sections, balancer+"\n"+formatNotes(driver.Notes), p.operatorTable().IfAny())
+	} else {
+		sections = append(sections, "balancer, loads and operators: unknown without an answer from the meta shard")
 	}
 	return a.Print(r, sections...)
 }

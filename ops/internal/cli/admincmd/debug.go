@@ -106,7 +106,8 @@ func (b *bundle) collect(ctx context.Context, a app) error {
 	}
 	parts := cli.Object{
 		"findings": diagnosisOf(s, findings(s)), "cluster-status": s.Cluster, "placement-status": driver,
-		"loads": s.Loads, "pins": s.Pins, "clients": s.Clients, "cli-version": a.Build(),
+		"loads": s.Loads, "pins": s.Pins, "clients": s.Clients, "prefixes": s.Prefixes,
+		"cli-version": a.Build(),
 	}
 	if s.Waits != nil {
 		parts["deadlocks"] = lockcmd.DeadlocksOf(s.Waits)

@@ -12,7 +12,7 @@ import (
 )
 
 // nodeColumns is the help for nodeTable.
-const nodeColumns = `  STATE       up, draining, decommissioning, down, full (low disk space) or unready
+const nodeColumns = `  STATE       up, draining, decommissioning, stopping, down, full (disk) or unready
   LEADERS     shards that the node leads / replicas that it hosts
   COMMANDS/S  the last minute's load as leader and follower; ACQUIRES/S as leader
   CPU         100% is one core
@@ -88,7 +88,8 @@ func nodeTable(nodes []statusNodeRow) *cli.Table {
 		reported := make([]any, 8)
 		if n.Reachable {
 			reported = []any{
-				fmt.Sprintf("%d/%d", n.Leaders, n.Replicas), n.Load.GetCommands(), n.Load.GetAcquires(),
+				fmt.Sprintf("%d/%d", n.Leaders, n.Replicas),
+				cli.If(n.Load != nil, n.Load.GetCommands()), cli.If(n.Load != nil, n.Load.GetAcquires()),
 				cpu(n.Process), memory(n.Process), cli.Micros(n.FsyncP99Us), n.Version, uptime(n.UptimeMs),
 			}
 		}

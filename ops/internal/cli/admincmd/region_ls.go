@@ -14,7 +14,8 @@ func newRegionLs(a app) *cobra.Command {
 		Short: "List regions",
 		Long: cli.Example("mortise region ls -o json") +
 			`Lists the regions with the health of their nodes and lock shards, as seen from the
-queried gateway. Holds and waiters are counted only in shards with a leader.
+queried gateway. A shard that spans regions counts in its home region, and the meta
+shard in none. Holds and waiters are those of the strict tier in shards with a leader.
 ` + cli.ExitCodes(69),
 	}
 	return a.Listing(c, func(ctx context.Context, _ []string) error {

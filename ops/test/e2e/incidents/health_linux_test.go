@@ -109,3 +109,18 @@ func TestSlowIncidentWrongRegion(t *testing.T) {
 	d.do("cluster status --wait 2m")
 	d.awaitCleared()
 }
+
+func TestSlowRegionsCountShardsThatSpanRegions(t *testing.T) {
+	d := startDrill(t, cluster.NodeSpec{Name: "n1", Region: "eu"}, cluster.NodeSpec{Name: "n2", Region: "us"},
+		cluster.NodeSpec{Name: "n3", Region: "ap"})
+	d.do("pin set global/ eu --survive region --yes --wait 1m")
+	e2e.Lock(t, e2e.OpenNamed(d.Cluster, "holder"), "global/a", 20*time.Second)
+	st := d.Status()
+	shards := uint32(1) // the meta shard belongs to no region
+	for _, r := range st.Regions {
+		shards += r.Shards
+	}
+	if eu := st.Regions[1]; shards != st.Health.Shards || eu.Holds != 1 {
+		t.Errorf("the regions have %d of %d shards, and eu has %d holds", shards, st.Health.Shards, eu.Holds)
+	}
+}

@@ -247,7 +247,7 @@ func TestSlowIncidentDeadNode(t *testing.T) {
 	e2e.RequireMatch(t, in.Step(), `state +down \(.*connection refused`)
 	e2e.AddNode(c, "n5", dead.Zone)
 	in.AwaitResolved()
-	e2e.RequireMatch(t, in.Shell("mortise cluster status --wait 1m", 0), `: healthy\n4 nodes`)
+	e2e.RequireMatch(t, in.Shell("mortise cluster status --wait 1m", 0), `: healthy.*\n4 nodes`)
 	e2e.RequireMatch(t, in.Shell("mortise cluster verify", 0), `3/3 +equal`)
 	e2e.ReleaseAll(t, held)
 }

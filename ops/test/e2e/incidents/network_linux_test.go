@@ -254,8 +254,8 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		write([]byte("primary " + strings.Repeat("ab", 32) + "\n"))
 		c.Kill(n3)
 		c.Launch(n3)
-		awaitCauses(t, c, n2, "^wrong-key: .* node n3 ")
-		awaitCauses(t, c, n3, "^wrong-key: .* node n3 ")
+		awaitCauses(t, c, n2, "^setting-differs: .* cluster_key .* on node n3; ")
+		awaitCauses(t, c, n3, "^setting-differs: .* cluster_key .* on node n3; ")
 	})
 }
 

@@ -135,7 +135,7 @@ func TestSlowIncidentMaintenance(t *testing.T) {
 		d.Restart(n3)
 	}
 	restart(other, `""`)
-	d.expectFinding("version-skew", "different versions: .*other on 1 node")
+	d.expectFinding("version-skew", "version differs .*other on node n3")
 	d.expectFinding("zones-incomplete", "may not survive the loss of a zone")
 	restart("", "z3")
 	d.awaitCleared()

@@ -71,7 +71,7 @@ func TestSlowIncidentClients(t *testing.T) {
 
 	d.do("quota set client eager --rate 2 --yes")
 	keepTrying(t, e2e.OpenNamed(d.Cluster, "eager"), 50)
-	d.expectFinding("client-throttled", "Client eager exceeds a quota")
+	d.expectFinding("client-throttled", "of client eager, which has a quota")
 	d.expectAlert("MortiseRequestsRejected", `cause="quota"`)
 	d.do("quota set client eager --rate 1000 --yes")
 	d.awaitCleared()
