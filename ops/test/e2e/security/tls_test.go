@@ -40,6 +40,9 @@ func TestDevSecure(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkConsoleToken(t, dir, dev.WaitLog(t, "is ready", time.Minute))
+	if out, _, _ := cluster.CLI(t, env, "cluster", "diagnose"); strings.Contains(out, "auth.superusers") {
+		t.Errorf("the servers have different superusers:\n%s", out)
+	}
 	foreign := t.TempDir()
 	const show = "lock show --request-timeout 2s x "
 	for _, c := range []struct {
