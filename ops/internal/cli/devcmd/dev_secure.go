@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -19,6 +18,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/cli/servercmd"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/servertls"
+	"github.com/mortise-lock/mortise/proto/textfile"
 )
 
 // devClient is the name in the client certificate of a secure dev cluster.
@@ -60,7 +60,7 @@ func (f *devFlags) tokenFile() string { return filepath.Join(f.data, "console.to
 // loadToken reads or creates the bearer token for the console, which is easier to give to a browser than a client
 // certificate. The token outlasts a restart, because the stored configurations of the nodes list its hash.
 func (f *devFlags) loadToken() error {
-	text, err := os.ReadFile(f.tokenFile())
+	text, err := textfile.ReadFile(f.tokenFile(), textfile.MaxToken)
 	if errors.Is(err, fs.ErrNotExist) {
 		text = []byte(cli.NewToken() + "\n")
 		err = atomicfile.Write(f.tokenFile(), text, 0o600)
