@@ -150,7 +150,7 @@
 // Acquire, release and cancel take constant time, except that updating the heap of wait timeouts and finding a position
 // in a queue take O(log n). A wait that leaves the middle of its queue also copies 8 bytes for each waiter between its
 // position and the nearer end of the queue. Ending a registration is linear in its waits, contended holds and frozen
-// acquires, plus at most MaxLostListed lost holds. A freeze or an import scans all lock records, at about 10 ms per
+// acquires, plus at most maxLostScanned lost holds. A freeze or an import scans all lock records, at about 10 ms per
 // million. An import and a purge also take about 1 µs per hold.
 //
 // A lock that outlasts about a thousand newer locks is inserted into the order of names, in O(log n). [Listing] has the

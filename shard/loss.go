@@ -1,6 +1,16 @@
 package shard
 
-import "strings"
+import (
+	"bytes"
+	"strings"
+)
+
+const (
+	// maxLostScanned bounds the work of finding Loss.CommonPrefix.
+	maxLostScanned = 16 * MaxLostListed
+	// maxCommonPrefix bounds its size in bytes.
+	maxCommonPrefix = 128
+)
 
 // Loss describes the holds that a session lost by one expiry, forced release or revocation, or else a minimum
 // hold that an admin ended. It is for reports only: Unlisted depends on the prefixes that the replica tracks.
@@ -18,6 +28,8 @@ type Loss struct {
 	Holds    int
 	Listed   []LostHold
 	Unlisted []PrefixHolds
+	// CommonPrefix starts the names of all the holds. It is empty if Holds is 1 or exceeds maxLostScanned.
+	CommonPrefix string
 }
 
 // LossKind tells what a Loss has ended. The kinds other than LossOfHolds concern one lock, which has no holder.
@@ -62,12 +74,32 @@ func (m *Machine) loseHold(h uint32, reason Reason) {
 func (m *Machine) reportLoss(slot uint32, l Loss) {
 	r := m.regs.At(slot)
 	l.WallMS, l.Session, l.Client = m.wallMS, r.session, r.client
+	if l.Holds > 1 && l.Holds <= maxLostScanned {
+		l.CommonPrefix = m.commonPrefix(r)
+	}
 	if len(l.Listed) == 0 {
 		for _, p := range m.usage.regs[slot].prefixes {
 			l.Unlisted = append(l.Unlisted, PrefixHolds{m.usage.prefixes[p.index], p.Holds})
 		}
 	}
 	m.out.Losses = append(m.out.Losses, l)
+}
+
+// commonPrefix returns a prefix of the names of all holds of r. It is valid UTF-8.
+func (m *Machine) commonPrefix(r *regRec) string {
+	var prefix []byte
+	for _, l := range []list{r.uncontended, r.contended} {
+		for h := l.head; h != none; h = m.acqs.At(h).next {
+			name := m.nameOf(m.locks.At(m.acqs.At(h).lock))
+			if prefix == nil {
+				prefix = name[:min(len(name), maxCommonPrefix)]
+			}
+			for !bytes.HasPrefix(name, prefix) {
+				prefix = prefix[:len(prefix)-1]
+			}
+		}
+	}
+	return strings.ToValidUTF8(string(prefix), "")
 }
 
 // reportEndedMinHold adds to the output that the current command ends the minimum hold or the reservation of its lock.

@@ -19,7 +19,7 @@ func TestLossesOfOneEntry(t *testing.T) {
 	}
 	r.apply(expiries...)
 	if got := r.out.Losses; len(got) != 2 || len(got[0].Listed) != 2 || got[1].Holds != MaxLostListed+1 ||
-		!slices.Equal(got[1].Unlisted, []PrefixHolds{{"tenant-0007/", 2}}) {
+		!slices.Equal(got[1].Unlisted, []PrefixHolds{{"tenant-0007/", 2}}) || got[1].CommonPrefix != "tenant-0" {
 		t.Errorf("got %+v", got)
 	}
 }

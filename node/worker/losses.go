@@ -8,10 +8,6 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// maxRecordsPerLoss bounds the records for one ended registration, so that one session cannot displace all others from
-// the history.
-const maxRecordsPerLoss = 4
-
 // Loss is a loss in one of this worker's shards.
 type Loss struct {
 	Shard shard.ID
@@ -41,8 +37,8 @@ var lossKinds = map[shard.LossKind]placementv1.LossKind{
 	shard.LossByTakeOver:    placementv1.LossKind_LOSS_KIND_TAKE_OVER,
 }
 
-// Records returns the loss's entries in the history.
-func (l *Loss) Records() (records []*placementv1.Loss) {
+// Records returns the loss's entries in the history. It names at most limit holds, which must be positive.
+func (l *Loss) Records(limit int) (records []*placementv1.Loss) {
 	lost := l.Listed
 	if len(lost) == 0 {
 		lost = []shard.LostHold{{}}
@@ -51,10 +47,10 @@ func (l *Loss) Records() (records []*placementv1.Loss) {
 	if l.Kind == shard.LossOfHolds {
 		session = hex.EncodeToString(l.Session[:])
 	}
-	for _, h := range lost[:min(len(lost), maxRecordsPerLoss)] {
+	for _, h := range lost[:min(len(lost), limit)] {
 		records = append(records, &placementv1.Loss{
 			Shard: uint32(l.Shard), Client: l.Client, Session: session, Holds: uint64(l.Holds),
-			UnixMs: l.WallMS, Kind: lossKinds[l.Kind],
+			UnixMs: l.WallMS, Kind: lossKinds[l.Kind], CommonPrefix: l.CommonPrefix,
 			Hold: &lockv1.LostHold{
 				Name: h.Name, Token: uint64(h.Token), Reason: lostReason(l.Reason), Actor: l.Actor, Comment: l.Comment,
 			},

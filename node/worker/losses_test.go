@@ -9,7 +9,7 @@ func TestEveryReplicaReportsForcedRelease(t *testing.T) {
 	reports, counted, times := 0, 0, map[int64]bool{}
 	s.trace = func(_ *simNode, _ *Input, out *Output) {
 		for _, l := range out.Losses {
-			reports, times[l.Records()[0].UnixMs] = reports+1, true
+			reports, times[l.Records(1)[0].UnixMs] = reports+1, true
 			if l.Counted {
 				counted++
 			}

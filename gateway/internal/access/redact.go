@@ -159,7 +159,7 @@ func (c call) listPins(ctx context.Context) (proto.Message, error) {
 }
 
 // listLosses returns the losses of a tenant's own locks. It omits the count of the session's other holds, which may
-// have had other prefixes.
+// have had other prefixes. Of unnamed holds that may belong to the tenant or to others, it reveals only the time.
 func (c call) listLosses(ctx context.Context) (proto.Message, error) {
 	if c.identity.Allows(view, "") {
 		return c.forward(ctx)
@@ -169,10 +169,17 @@ func (c call) listLosses(ctx context.Context) (proto.Message, error) {
 			ExpiriesSinceUnixMs: r.ExpiriesSinceUnixMs, AdminSinceUnixMs: r.AdminSinceUnixMs,
 		}
 		for _, l := range r.Losses {
-			if c.identity.Allows(view, l.Hold.GetName()) {
-				out.Losses = append(out.Losses, &placementv1.Loss{
+			name := l.Hold.GetName()
+			if c.identity.Allows(view, cmp.Or(name, l.CommonPrefix)) {
+				own := &placementv1.Loss{
 					UnixMs: l.UnixMs, Client: l.Client, Session: l.Session, Hold: l.Hold, Holds: 1, Kind: l.Kind,
-				})
+				}
+				if name == "" {
+					own.Holds, own.Unnamed, own.CommonPrefix = l.Holds, l.Unnamed, l.CommonPrefix
+				}
+				out.Losses = append(out.Losses, own)
+			} else if name == "" && len(c.identity.Prefixes(view, l.CommonPrefix)) > 0 {
+				out.WithheldUnixMs = max(out.WithheldUnixMs, l.UnixMs)
 			}
 		}
 		return out

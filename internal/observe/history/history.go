@@ -19,6 +19,9 @@ const (
 	// maxFirstUptime is the uptime up to which a node's first report counts as the activity of one interval. The first
 	// report of an older process is only the baseline for the next.
 	maxFirstUptime = 15 * time.Second
+	// maxPeriod is the longest time between two samples, or two reports of a node, that is not a gap. It allows for
+	// samples that wait for unresponsive nodes.
+	maxPeriod = 20 * time.Second
 )
 
 // Ring is the history of one cluster. The zero value is empty. It is not safe for concurrent use.
@@ -42,6 +45,8 @@ type sample struct {
 	expired, forced        uint64
 	shards                 []shardRate  // omits idle shards
 	nodes                  []nodeSample // omits the nodes that did not respond
+	// These are as in HistoryPoint.
+	ratesUnknown, afterGap bool
 }
 
 // nodeSample has the fields of a NodePoint.
@@ -79,6 +84,7 @@ func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
 	s := sample{unixMS: now.UnixMilli(), nodes: make([]nodeSample, 0, len(st.Nodes))}
 	s.holds, s.waits = countLocks(st.Nodes)
 	baselines := make(map[uint64]*baseline, len(st.Nodes))
+	measured := 0 // the nodes whose activity in this period is known
 	for _, n := range st.Nodes {
 		last := r.baselines[n.Node]
 		if n.Activity == nil {
@@ -90,11 +96,16 @@ func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
 		}
 		if last.activity != nil || n.UptimeMs <= uint64(maxFirstUptime.Milliseconds()) {
 			s.add(last, n)
+			if n.UptimeMs-last.uptimeMS <= uint64(maxPeriod.Milliseconds()) {
+				measured++
+			}
 		}
 		r.addLosses(s.unixMS, last.activity, n.Activity)
 		baselines[n.Node] = newBaseline(n)
 	}
 	r.baselines = baselines
+	s.ratesUnknown = 2*measured < len(st.Nodes)
+	s.afterGap = len(r.samples) > 0 && s.unixMS-r.samples[len(r.samples)-1].unixMS > maxPeriod.Milliseconds()
 	s.failureRate = r.addGateways(st.Gateways)
 
 	r.expiries.settle(s.unixMS)

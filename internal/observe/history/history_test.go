@@ -143,3 +143,37 @@ func TestBounds(t *testing.T) {
 		t.Errorf("%d points in a minute, want 12", n)
 	}
 }
+
+// A node that resumes from a pause first completes a sample in which its calls to the other nodes have timed out.
+func TestPauseLeavesRatesUnknown(t *testing.T) {
+	var r Ring
+	var got string
+	for _, tick := range []time.Duration{0, 1, 2, 12, 13, 14} {
+		st := status()
+		for id := range uint64(3) {
+			n := report(time.Hour+tick*interval, 1, uint64(tick)*5)
+			if n.Node = id; tick == 12 && id > 0 {
+				n = &placementv1.NodeStatus{Node: id}
+			}
+			st.Nodes = append(st.Nodes, n)
+		}
+		r.Add(start.Add(tick*interval), st)
+	}
+	resp := r.Query(start.Add(14*interval), nil, &placementv1.GetHistoryRequest{})
+	for _, p := range resp.Points {
+		if p.AfterGap {
+			got += "gap "
+		}
+		if p.RatesUnknown {
+			got += "? "
+		} else {
+			got += fmt.Sprint(p.AcquireRate, " ")
+		}
+	}
+	if want := "? 3 3 gap ? ? 3 "; got != want {
+		t.Errorf("got the rates %q, want %q", got, want)
+	}
+	if got := Coverage(resp); got != 3*interval {
+		t.Errorf("the response covers %v, want three intervals", got)
+	}
+}

@@ -49,7 +49,8 @@ func (q *lossQueue) fresh(nowMS int64, count uint64, recent []*placementv1.Loss)
 	return recent
 }
 
-// settle removes the duplicates and the oldest losses. A queue without a start gets startMS.
+// settle removes the duplicates, then the names of large batches, and then the oldest losses. A queue without a start
+// gets startMS.
 func (q *lossQueue) settle(startMS int64) {
 	seen := make(map[lossKey]bool, len(q.losses))
 	q.losses = slices.DeleteFunc(q.losses, func(l *placementv1.Loss) bool {
@@ -60,6 +61,7 @@ func (q *lossQueue) settle(startMS int64) {
 	})
 	slices.SortStableFunc(q.losses, compareTimes)
 	q.sinceMS = cmp.Or(q.sinceMS, startMS)
+	q.losses = dropNames(q.losses, len(q.losses)-MaxLosses+1) // a full queue counts as truncated
 	if excess := len(q.losses) - MaxLosses; excess >= 0 {
 		q.losses = slices.Delete(q.losses, 0, excess)
 		q.sinceMS = max(q.sinceMS, q.losses[0].UnixMs+1)
@@ -78,6 +80,9 @@ func compareTimes(a, b *placementv1.Loss) int { return cmp.Compare(a.UnixMs, b.U
 
 func (r *Ring) enqueue(losses []*placementv1.Loss) {
 	for _, l := range losses {
+		if l.Unnamed > 0 && l.Unnamed < l.Holds { // withUnnamed derives it from the records with a name
+			continue
+		}
 		q := &r.byAdmins
 		if l.Hold.GetReason() == lockv1.LostReason_LOST_REASON_EXPIRED {
 			q = &r.expiries
@@ -102,9 +107,13 @@ func (r *Ring) MergeLosses(other *placementv1.ListLossesResponse) {
 	r.byAdmins.merge(other.AdminSinceUnixMs)
 }
 
-// Losses returns the retained losses of the locks with the given prefix. The caller must not modify the records.
+// Losses returns the retained losses that may concern the given prefix. The caller must not modify the records.
 func (r *Ring) Losses(prefix string) *placementv1.ListLossesResponse {
-	losses := slices.DeleteFunc(slices.Concat(r.expiries.losses, r.byAdmins.losses), func(l *placementv1.Loss) bool {
+	losses := withUnnamed(slices.Concat(r.expiries.losses, r.byAdmins.losses))
+	losses = slices.DeleteFunc(losses, func(l *placementv1.Loss) bool {
+		if l.Unnamed > 0 {
+			return !strings.HasPrefix(l.CommonPrefix, prefix) && !strings.HasPrefix(prefix, l.CommonPrefix)
+		}
 		return !strings.HasPrefix(l.Hold.GetName(), prefix)
 	})
 	slices.SortStableFunc(losses, compareTimes)

@@ -55,17 +55,33 @@ func merge(group []sample) *placementv1.HistoryPoint {
 	last := &group[len(group)-1]
 	p := &placementv1.HistoryPoint{UnixMs: last.unixMS, Holds: last.holds, Waits: last.waits}
 	var latency locality.Histogram
+	known := 0.
 	for i := range group {
 		s := &group[i]
-		p.AcquireRate += s.acquireRate / float64(len(group))
-		p.QueueRate += s.queueRate / float64(len(group))
+		p.AfterGap = p.AfterGap || s.afterGap
 		p.FailureRate += s.failureRate / float64(len(group))
 		p.HoldsExpired += s.expired
 		p.HoldsForced += s.forced
-		latency.Add(&s.latency)
+		if !s.ratesUnknown {
+			known++
+			p.AcquireRate, p.QueueRate = p.AcquireRate+s.acquireRate, p.QueueRate+s.queueRate
+			latency.Add(&s.latency)
+		}
 	}
+	p.AcquireRate, p.QueueRate, p.RatesUnknown = p.AcquireRate/max(known, 1), p.QueueRate/max(known, 1), known == 0
 	p.P50Us, p.P99Us = uint64(latency.Quantile(0.5).Microseconds()), uint64(latency.Quantile(0.99).Microseconds())
 	return p
+}
+
+// Coverage returns the time for which a response has rates.
+func Coverage(r *placementv1.GetHistoryResponse) (d time.Duration) {
+	points := r.GetPoints()
+	for i := 1; i < len(points); i++ {
+		if p := points[i]; !p.AfterGap && !p.RatesUnknown {
+			d += time.Duration(p.UnixMs-points[i-1].UnixMs) * time.Millisecond
+		}
+	}
+	return d
 }
 
 // mergeNode returns the highest values of a node, or nil if no sample has it.

@@ -25,13 +25,16 @@ type lossLog struct {
 	added  []time.Time         // parallel to recent; a replica can apply an entry long after its time
 }
 
-// add retains the losses, which must not be modified.
-func (l *lossLog) add(now time.Time, losses []*placementv1.Loss) {
+// add records a loss. The names beyond history.MinNames take at most half of the log, so that a large session does not
+// displace the losses of other sessions.
+func (l *lossLog) add(now time.Time, loss *worker.Loss) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.trim(now)
+	losses := loss.Records(max(history.MaxLosses/2-len(l.recent), history.MinNames))
 	l.total += uint64(len(losses))
-	for _, loss := range losses {
-		l.recent, l.added = append(l.recent, loss), append(l.added, now)
+	for _, record := range losses {
+		l.recent, l.added = append(l.recent, record), append(l.added, now)
 	}
 	l.trim(now)
 }
@@ -52,11 +55,11 @@ func (l *lossLog) report(now time.Time) (total uint64, recent []*placementv1.Los
 
 // RecordLoss lists a loss in the next statuses.
 func (sr *Reporter) RecordLoss(l *worker.Loss) {
-	now, records := time.Now(), l.Records()
+	now := time.Now()
 	if l.Counted {
-		sr.losses.add(now, records)
+		sr.losses.add(now, l)
 	}
 	if l.Reason != shard.ReasonExpired {
-		sr.adminLosses.add(now, records)
+		sr.adminLosses.add(now, l)
 	}
 }

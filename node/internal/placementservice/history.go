@@ -39,8 +39,8 @@ func (h *clusterHistory) add(now time.Time, st *placementv1.ClusterStatusRespons
 	}
 }
 
-// GetHistory implements PlacementService. If this node's history starts within the period, as after a restart, it
-// returns the history that starts earliest.
+// GetHistory implements PlacementService. If this node's history lacks a part of the period, as after a restart or a
+// pause, it returns the history that covers the most.
 func (a *Service) GetHistory(
 	ctx context.Context, q *placementv1.GetHistoryRequest,
 ) (*placementv1.GetHistoryResponse, error) {
@@ -50,19 +50,13 @@ func (a *Service) GetHistory(
 	if err != nil || directory.IsForwarded(ctx) {
 		return best, err
 	}
-	startOf := func(r *placementv1.GetHistoryResponse) int64 {
-		if len(r.GetPoints()) == 0 {
-			return now.UnixMilli()
-		}
-		return r.Points[0].UnixMs
-	}
 	longest := uint64(history.MaxAge.Milliseconds())
-	period := int64(min(cmp.Or(q.WindowMs, longest), longest))
-	// The first points of two complete histories differ by up to a point's period, or by the phase of their samples.
-	margin := max(period/100, (2 * nodestatus.HealthInterval).Milliseconds())
-	if startOf(best) > now.UnixMilli()-period+margin {
+	period := time.Duration(min(cmp.Or(q.WindowMs, longest), longest)) * time.Millisecond
+	// Two complete histories differ by up to a point's period, or by the phase of their samples.
+	margin := max(period/100, 2*nodestatus.HealthInterval)
+	if history.Coverage(best) < period-margin {
 		for _, r := range askAll(ctx, a, a.otherMetaNodes(), q, placementClient.GetHistory) {
-			if startOf(r) < startOf(best)-margin {
+			if history.Coverage(r) > history.Coverage(best)+margin {
 				best = r
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -79,5 +80,41 @@ func TestLossesAreComplete(t *testing.T) {
 		if _, page, err := c.Get(n1.HTTP, "/ui/losses?prefix=daily"); !strings.Contains(page, ">a minimum hold<") {
 			t.Errorf("the page lacks the minimum hold: %s; error: %v", page, err)
 		}
+	}
+}
+
+// TestLossesOfLargeSessions checks that a search by prefix names or counts every hold of an expired session.
+func TestLossesOfLargeSessions(t *testing.T) {
+	const parallel = 20
+	c := cluster.Start(t, 1)
+	sizes, addr := map[string]int{"few/": 40, "many/": 3600}, c.Servers[0].HTTP
+	var wg sync.WaitGroup
+	for prefix, size := range sizes {
+		id := e2e.OpenHTTP(t, addr, "crashed", 20*time.Second)
+		for first := range parallel {
+			wg.Go(func() {
+				for i := first; i < size; i += parallel {
+					body := e2e.Object{"session_id": id, "name": fmt.Sprint(prefix, i), "seq": i + 1}
+					if code, o := e2e.Call(t, addr, "Acquire", body); code != http.StatusOK {
+						t.Errorf("status %d: %v", code, o)
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+	}
+	for prefix, size := range sizes {
+		cluster.Eventually(t, time.Minute, "the losses of "+prefix, func() error {
+			r, err := c.Placement().ListLosses(t.Context(), &placementv1.ListLossesRequest{Prefix: prefix})
+			holds := 0
+			for _, l := range r.GetLosses() {
+				holds += max(int(l.Unnamed), 1)
+			}
+			if holds != size || prefix == "few/" && len(r.Losses) != size {
+				return fmt.Errorf("%d losses stand for %d holds, want %d: %v", len(r.GetLosses()), holds, size, err)
+			}
+			return nil
+		})
 	}
 }

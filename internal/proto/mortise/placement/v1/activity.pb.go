@@ -197,8 +197,8 @@ func (x *NodeActivity) GetRecentAdminLosses() []*Loss {
 }
 
 // Loss is a strict hold that ended by expiry, a forced release or a revocation, or else a reservation or minimum hold
-// that an admin ended while the lock had no holder. If a session loses many holds of one shard at once, only the first
-// four are recorded.
+// that an admin ended while the lock had no holder. If a session loses many holds of one shard at once, some may have no
+// record. ListLosses then returns one more Loss, without a name, that stands for all of those holds.
 type Loss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The wall clock of the shard's leader, for display only.
@@ -207,11 +207,15 @@ type Loss struct {
 	// The holder's client name and SessionInfo.id. A reservation has only a client name, and a minimum hold neither.
 	Client  string `protobuf:"bytes,3,opt,name=client,proto3" json:"client,omitempty"`
 	Session string `protobuf:"bytes,4,opt,name=session,proto3" json:"session,omitempty"`
-	// The name is empty if the session had more than 1,024 holds in the shard. seq is not set.
+	// seq is not set.
 	Hold *v1.LostHold `protobuf:"bytes,5,opt,name=hold,proto3" json:"hold,omitempty"`
 	// The number of holds that the session lost in the shard at this time, including this one.
-	Holds         uint64   `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
-	Kind          LossKind `protobuf:"varint,7,opt,name=kind,proto3,enum=mortise.placement.v1.LossKind" json:"kind,omitempty"`
+	Holds uint64   `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
+	Kind  LossKind `protobuf:"varint,7,opt,name=kind,proto3,enum=mortise.placement.v1.LossKind" json:"kind,omitempty"`
+	// If holds exceeds 1, a string with which the names of all of those holds start. It may be empty.
+	CommonPrefix string `protobuf:"bytes,8,opt,name=common_prefix,json=commonPrefix,proto3" json:"common_prefix,omitempty"`
+	// Set by ListLosses for a Loss without a name: the number of holds that it stands for.
+	Unnamed       uint64 `protobuf:"varint,9,opt,name=unnamed,proto3" json:"unnamed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -295,9 +299,23 @@ func (x *Loss) GetKind() LossKind {
 	return LossKind_LOSS_KIND_UNSPECIFIED
 }
 
+func (x *Loss) GetCommonPrefix() string {
+	if x != nil {
+		return x.CommonPrefix
+	}
+	return ""
+}
+
+func (x *Loss) GetUnnamed() uint64 {
+	if x != nil {
+		return x.Unnamed
+	}
+	return 0
+}
+
 type ListLossesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only locks whose name starts with this.
+	// Only locks whose name starts with this. A Loss without a name matches unless its common_prefix rules that out.
 	Prefix        string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -342,14 +360,17 @@ func (x *ListLossesRequest) GetPrefix() string {
 
 type ListLossesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Newest first: at most 1,000 expiries, and 1,000 losses that admins caused.
+	// Newest first, from at most 1,000 records of expiries and 1,000 of losses that admins caused.
 	Losses []*Loss `protobuf:"bytes,1,rep,name=losses,proto3" json:"losses,omitempty"`
 	// Expiries before this time may be missing. 0 if the time is unknown.
 	ExpiriesSinceUnixMs int64 `protobuf:"varint,2,opt,name=expiries_since_unix_ms,json=expiriesSinceUnixMs,proto3" json:"expiries_since_unix_ms,omitempty"`
 	// The same for the losses that admins caused.
 	AdminSinceUnixMs int64 `protobuf:"varint,3,opt,name=admin_since_unix_ms,json=adminSinceUnixMs,proto3" json:"admin_since_unix_ms,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The time of the newest Loss without a name that the response withholds, because the caller may read only some of
+	// the names with its common_prefix. 0 if there is none.
+	WithheldUnixMs int64 `protobuf:"varint,4,opt,name=withheld_unix_ms,json=withheldUnixMs,proto3" json:"withheld_unix_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListLossesResponse) Reset() {
@@ -399,6 +420,13 @@ func (x *ListLossesResponse) GetExpiriesSinceUnixMs() int64 {
 func (x *ListLossesResponse) GetAdminSinceUnixMs() int64 {
 	if x != nil {
 		return x.AdminSinceUnixMs
+	}
+	return 0
+}
+
+func (x *ListLossesResponse) GetWithheldUnixMs() int64 {
+	if x != nil {
+		return x.WithheldUnixMs
 	}
 	return 0
 }
@@ -539,7 +567,12 @@ type HistoryPoint struct {
 	// The growth per second of GatewayStatus.failed_requests, over all gateways and both tiers.
 	FailureRate float64 `protobuf:"fixed64,10,opt,name=failure_rate,json=failureRate,proto3" json:"failure_rate,omitempty"`
 	// Unset unless a node was requested and responded in this period.
-	Node          *NodePoint `protobuf:"bytes,11,opt,name=node,proto3" json:"node,omitempty"`
+	Node *NodePoint `protobuf:"bytes,11,opt,name=node,proto3" json:"node,omitempty"`
+	// Most nodes did not respond, or had no recent report to compare with. The rates, the latencies and the point's
+	// column of the heat map then lack the activity of those nodes.
+	RatesUnknown bool `protobuf:"varint,12,opt,name=rates_unknown,json=ratesUnknown,proto3" json:"rates_unknown,omitempty"`
+	// The node that keeps the history took no samples for a part of the period, for example because it was paused.
+	AfterGap      bool `protobuf:"varint,13,opt,name=after_gap,json=afterGap,proto3" json:"after_gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -649,6 +682,20 @@ func (x *HistoryPoint) GetNode() *NodePoint {
 		return x.Node
 	}
 	return nil
+}
+
+func (x *HistoryPoint) GetRatesUnknown() bool {
+	if x != nil {
+		return x.RatesUnknown
+	}
+	return false
+}
+
+func (x *HistoryPoint) GetAfterGap() bool {
+	if x != nil {
+		return x.AfterGap
+	}
+	return false
 }
 
 // NodePoint has the highest values that one node reported in the period of a HistoryPoint.
@@ -830,7 +877,7 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\x06losses\x18\x06 \x01(\x04R\x06losses\x12?\n" +
 	"\rrecent_losses\x18\a \x03(\v2\x1a.mortise.placement.v1.LossR\frecentLosses\x12!\n" +
 	"\fadmin_losses\x18\b \x01(\x04R\vadminLosses\x12J\n" +
-	"\x13recent_admin_losses\x18\t \x03(\v2\x1a.mortise.placement.v1.LossR\x11recentAdminLosses\"\xe0\x01\n" +
+	"\x13recent_admin_losses\x18\t \x03(\v2\x1a.mortise.placement.v1.LossR\x11recentAdminLosses\"\x9f\x02\n" +
 	"\x04Loss\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
@@ -838,20 +885,23 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\asession\x18\x04 \x01(\tR\asession\x12-\n" +
 	"\x04hold\x18\x05 \x01(\v2\x19.mortise.lock.v1.LostHoldR\x04hold\x12\x14\n" +
 	"\x05holds\x18\x06 \x01(\x04R\x05holds\x122\n" +
-	"\x04kind\x18\a \x01(\x0e2\x1e.mortise.placement.v1.LossKindR\x04kind\"+\n" +
+	"\x04kind\x18\a \x01(\x0e2\x1e.mortise.placement.v1.LossKindR\x04kind\x12#\n" +
+	"\rcommon_prefix\x18\b \x01(\tR\fcommonPrefix\x12\x18\n" +
+	"\aunnamed\x18\t \x01(\x04R\aunnamed\"+\n" +
 	"\x11ListLossesRequest\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\tR\x06prefix\"\xac\x01\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\"\xd6\x01\n" +
 	"\x12ListLossesResponse\x122\n" +
 	"\x06losses\x18\x01 \x03(\v2\x1a.mortise.placement.v1.LossR\x06losses\x123\n" +
 	"\x16expiries_since_unix_ms\x18\x02 \x01(\x03R\x13expiriesSinceUnixMs\x12-\n" +
-	"\x13admin_since_unix_ms\x18\x03 \x01(\x03R\x10adminSinceUnixMs\"h\n" +
+	"\x13admin_since_unix_ms\x18\x03 \x01(\x03R\x10adminSinceUnixMs\x12(\n" +
+	"\x10withheld_unix_ms\x18\x04 \x01(\x03R\x0ewithheldUnixMs\"h\n" +
 	"\x11GetHistoryRequest\x12\x1b\n" +
 	"\twindow_ms\x18\x01 \x01(\x04R\bwindowMs\x12\"\n" +
 	"\rwith_heat_map\x18\x02 \x01(\bR\vwithHeatMap\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\"\x8a\x01\n" +
 	"\x12GetHistoryResponse\x12:\n" +
 	"\x06points\x18\x01 \x03(\v2\".mortise.placement.v1.HistoryPointR\x06points\x128\n" +
-	"\bheat_map\x18\x02 \x03(\v2\x1d.mortise.placement.v1.HeatRowR\aheatMap\"\xe3\x02\n" +
+	"\bheat_map\x18\x02 \x03(\v2\x1d.mortise.placement.v1.HeatRowR\aheatMap\"\xa5\x03\n" +
 	"\fHistoryPoint\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12!\n" +
 	"\facquire_rate\x18\x02 \x01(\x01R\vacquireRate\x12\x1d\n" +
@@ -865,7 +915,9 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\fholds_forced\x18\t \x01(\x04R\vholdsForced\x12!\n" +
 	"\ffailure_rate\x18\n" +
 	" \x01(\x01R\vfailureRate\x123\n" +
-	"\x04node\x18\v \x01(\v2\x1f.mortise.placement.v1.NodePointR\x04node\"\xc5\x01\n" +
+	"\x04node\x18\v \x01(\v2\x1f.mortise.placement.v1.NodePointR\x04node\x12#\n" +
+	"\rrates_unknown\x18\f \x01(\bR\fratesUnknown\x12\x1b\n" +
+	"\tafter_gap\x18\r \x01(\bR\bafterGap\"\xc5\x01\n" +
 	"\tNodePoint\x12!\n" +
 	"\facquire_rate\x18\x01 \x01(\x01R\vacquireRate\x12\x15\n" +
 	"\x06p99_us\x18\x02 \x01(\x04R\x05p99Us\x12\x18\n" +
