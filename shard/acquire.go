@@ -198,6 +198,9 @@ func (m *Machine) setParams(h uint32, c *Command) {
 	if c.KeepsValue {
 		o.reservedValue = c.Options.ReservedValue()
 	}
+	if c.KeepsStart && c.Options.Reserves() {
+		o.reservedMS = m.wallMS
+	}
 	m.setOptions(h, o)
 	m.setFingerprint(h, fingerprintOf(c))
 }

@@ -114,6 +114,9 @@ type acquireOptions struct {
 	// reservedValue is the value of the reservation that the acquire makes or claims. It is independent of the
 	// requested value, which belongs to the hold.
 	reservedValue string
+	// reservedMS is the start of the reservation that the acquire claims. An acquire that makes a reservation has the
+	// time of its arrival, which its grant supersedes. It is 0 if the start is not recorded.
+	reservedMS int64
 }
 
 // minHoldVaries reports whether minHold can differ from the requested one.
@@ -135,7 +138,10 @@ func (o acquireOptions) valid(k recordKind, mode Mode, age int64) bool {
 	if o.reservedValue != "" && (o.requested.parse().key == 0 || len(o.reservedValue) > MaxOptions) {
 		return false
 	}
-	o.reservedValue = ""
+	if o.reservedMS != 0 && o.requested.parse().key == 0 {
+		return false
+	}
+	o.reservedValue, o.reservedMS = "", 0
 	if o == newAcquireOptions(o.requested) {
 		return true
 	}

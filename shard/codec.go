@@ -23,6 +23,9 @@ const batchVersion = 7
 // withNonce marks the kind byte of a command that has a nonce. Builds without nonces stop at it as at an unknown kind.
 const withNonce = 0x80
 
+// withStart marks the kind byte of a command with KeepsStart, because a KindTakeOver has no flags.
+const withStart = 0x40
+
 // maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
 
@@ -97,13 +100,16 @@ func (c *coder) kindAndNonce(x *Command) {
 	if x.Nonce != 0 {
 		kind |= withNonce
 	}
+	if x.KeepsStart {
+		kind |= withStart
+	}
 	c.uint8(&kind)
 	if kind&withNonce != 0 {
 		c.uvarint(&x.Nonce)
 	}
 	if c.reading {
-		x.Kind = Kind(kind &^ withNonce)
-		if kind&withNonce != 0 && x.Nonce == 0 {
+		x.Kind, x.KeepsStart = Kind(kind&^(withNonce|withStart)), kind&withStart != 0
+		if kind&withNonce != 0 && x.Nonce == 0 || x.KeepsStart && x.Kind != KindAcquire && x.Kind != KindTakeOver {
 			c.fail(fmt.Sprintf("unknown command kind %d: run the build that wrote it, or a newer one", kind))
 		}
 	}

@@ -51,7 +51,8 @@ func sampleBatch() Batch {
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},
 		{
 			Kind: KindTakeOver, Name: "n", Token: 7, Client: "c", Owner: 8, Actor: "op", Comment: "incident",
-			Options: testOptions{minHold: 6e6, key: 5, value: "v"}.encode(),
+			KeepsStart: true,
+			Options:    testOptions{minHold: 6e6, key: 5, value: "v"}.encode(),
 		},
 		{Kind: KindCheckpoint, Checkpoints: []Checkpoint{{1, 2, 3}, {4, 5, -6}}},
 		{Kind: KindRaiseToken, Token: 1 << 50},

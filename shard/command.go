@@ -25,6 +25,8 @@ type Command struct {
 	ClaimsUnowned bool
 	// KeepsValue gives the value in Options to the reservation that the acquire makes.
 	KeepsValue bool
+	// KeepsStart records when the reservation that a KindAcquire or KindTakeOver makes has started.
+	KeepsStart bool
 	// Setting is for a counted KindAcquire and for KindApplyLimit. It is no parameter of the acquire, so a retry can
 	// have another stamp.
 	Setting LimitStamp

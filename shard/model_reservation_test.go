@@ -9,7 +9,7 @@ type mReservation struct {
 }
 
 func (m *model) reservationView(r *mReservation) ReservationView {
-	return ReservationView{r.by.token, r.key, r.by.reg.view.Client, r.end - m.time, r.value}
+	return ReservationView{r.by.token, r.key, r.by.reg.view.Client, r.end - m.time, r.value, 0}
 }
 
 func (m *model) takeOver(c Command) (res Result) {

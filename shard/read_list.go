@@ -251,8 +251,9 @@ func (m *Machine) matchesOwner(x *Listing, v *lockState) bool {
 func (x *Listing) Scanned() int { return x.scanned }
 
 // ListingPage returns the current state of the locks that the scan x found. Each has at most MaxHoldersShown
-// holders, no values and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks freed during
-// the scan are omitted, so even an empty page may have a successor. The page is sorted by name in every Order.
+// holders, without their values, and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks
+// freed during the scan are omitted, so even an empty page may have a successor. The page is sorted by name in every
+// Order.
 func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, hasMore bool) {
 	names := make([]string, len(x.top))
 	for i, l := range x.top {
@@ -287,7 +288,6 @@ func (m *Machine) acquiresOf(reg, first uint32) (found []*acqRec) {
 // instead of the first ones.
 func (m *Machine) describeListed(name string, l *lockRec, session *SessionID) LockView {
 	out := m.describe(name, l, listDetail)
-	out.Reservation.Value = "" // like the values of holds, it would make a page too large
 	if session == nil {
 		return out
 	}

@@ -15,6 +15,8 @@ type reservation struct {
 	client string // of the reserving session or the take-over
 	end    int64  // leader time
 	value  string
+	// startMS is the wall clock at the reserving grant or the take-over, or 0 without Command.KeepsStart.
+	startMS int64
 }
 
 // ReservationView describes a running reservation. The zero value stands for none.
@@ -24,6 +26,7 @@ type ReservationView struct {
 	Client    string // of the reserving session or the take-over
 	Remaining int64  // ns
 	Value     string
+	StartMS   int64 // wall clock; 0 if it is not recorded
 }
 
 // TakeOverResult is the result of a KindTakeOver.
@@ -38,15 +41,15 @@ func (o Options) IsClaim() bool { return o.parse().claim != 0 }
 // Claim returns the token of the reservation that the acquire claims, or 0.
 func (o Options) Claim() Token { return o.parse().claim }
 
-// reserves reports whether the options make a reservation.
-func (o Options) reserves() bool {
+// Reserves reports whether the options make a reservation.
+func (o Options) Reserves() bool {
 	p := o.parse()
 	return p.key != 0 && p.claim == 0
 }
 
 // ReservedValue returns the value if the options make a reservation, and otherwise "".
 func (o Options) ReservedValue() string {
-	if !o.reserves() {
+	if !o.Reserves() {
 		return ""
 	}
 	return o.parse().value
@@ -75,9 +78,13 @@ func (s *state) reservationOfHold(h uint32) *reservation {
 		return nil
 	}
 	g := s.regs.At(a.reg)
+	startMS := o.reservedMS
+	if startMS != 0 && p.claim == 0 {
+		startMS = a.aux
+	}
 	return &reservation{
 		token: cmp.Or(p.claim, Token(a.token)), key: p.key, owner: g.session.Owner(),
-		client: cmp.Or(o.reserver, g.client), end: a.at + o.minHold, value: o.reservedValue,
+		client: cmp.Or(o.reserver, g.client), end: a.at + o.minHold, value: o.reservedValue, startMS: startMS,
 	}
 }
 
@@ -99,7 +106,9 @@ func (s *state) reservationView(v *lockState) ReservationView {
 	if r == nil {
 		return ReservationView{}
 	}
-	return ReservationView{Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - s.time, Value: r.value}
+	return ReservationView{
+		Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - s.time, Value: r.value, StartMS: r.startMS,
+	}
 }
 
 // Reservation returns the same as Describe(name).Reservation, without listing the holders and waiters.
@@ -139,6 +148,7 @@ func (m *Machine) claim(slot, lock uint32, c *Command, hash uint64, res *Result)
 		m.setParams(h, c)
 		m.setOptions(h, acquireOptions{
 			requested: c.Options, minHold: r.end - m.time, reserver: r.client, reservedValue: r.value,
+			reservedMS: r.startMS,
 		})
 		m.setDelay(m.ensureExt(lock), delay{}) // clearDelay would grant the lock to a waiter
 		m.grant(lock, h, 1)
@@ -189,6 +199,9 @@ func (m *Machine) takeOver(c *Command, res *Result) {
 	d.reservation = &reservation{
 		token: d.token, key: p.key, owner: c.Owner, client: strings.Clone(c.Client), end: m.time + p.minHold,
 		value: strings.Clone(p.value),
+	}
+	if c.KeepsStart {
+		d.reservation.startMS = m.wallMS
 	}
 	m.replaceMinHold(lock, d, p.minHold)
 	res.TakeOver = &TakeOverResult{Reservation: m.Reservation(c.Name), Replaced: replaced}

@@ -20,6 +20,8 @@ type reloadingRig struct {
 	*rig
 	t   *testing.T
 	seq uint64
+	// keepsStart is copied to the acquires.
+	keepsStart bool
 }
 
 func newReloadingRig(t *testing.T) *reloadingRig { return &reloadingRig{rig: newRig(t), t: t} }
@@ -35,7 +37,7 @@ func (r *reloadingRig) want(c Command, status Status) Result {
 func (r *reloadingRig) acquire(reg Registration, o testOptions) Command {
 	r.seq++
 	c := acquireWith(reg, r.seq, o)
-	c.KeepsValue = c.Options.ReservedValue() != ""
+	c.KeepsValue, c.KeepsStart = c.Options.ReservedValue() != "", r.keepsStart
 	return c
 }
 
@@ -109,8 +111,8 @@ func TestTakeOverKeepsQueue(t *testing.T) {
 				res := r.want(takeOverOf(old, 8, 10e9), StatusOK) // shorter than the old reservation
 				token := res.TakeOver.Reservation.Token
 				want := TakeOverResult{
-					ReservationView{token, 8, "alice", 10e9, "frozen"},
-					ReservationView{old, 7, "client-1", 60e9, "release 4.2"},
+					ReservationView{token, 8, "alice", 10e9, "frozen", 0},
+					ReservationView{old, 7, "client-1", 60e9, "release 4.2", 0},
 				}
 				if *res.TakeOver != want || token <= evicted || r.m.CheckToken("x", token) {
 					t.Fatalf("got %+v after token %d, want %+v", res.TakeOver, evicted, want)
@@ -313,9 +315,11 @@ func TestTakeOverKeepsMigratedLease(t *testing.T) {
 	}
 }
 
-func TestReservationKeepsValue(t *testing.T) {
+func TestReservationKeepsValueAndStart(t *testing.T) {
 	claim := func(r *reloadingRig, reg Registration) Token {
-		return r.hold(reg, testOptions{key: 7, claim: r.release(r.hold(reg, pipeline)), value: "the claim's"})
+		token := r.release(r.hold(reg, pipeline))
+		r.wallMS++
+		return r.hold(reg, testOptions{key: 7, claim: token, value: "the claim's"})
 	}
 	for name, prepare := range map[string]func(*reloadingRig, Registration){
 		"waiting": func(r *reloadingRig, reg Registration) {
@@ -340,12 +344,18 @@ func TestReservationKeepsValue(t *testing.T) {
 	} {
 		for _, migrates := range []bool{false, true} {
 			r := newReloadingRig(t)
+			start := int64(1000)
+			r.keepsStart, r.wallMS = true, start
 			prepare(r, r.register(1))
 			if migrates {
 				r.migrate(nil, nil)
 			}
 			if name == "waiting" {
+				start, r.wallMS = 2000, 2000
 				r.release(r.m.Describe("x").Holders[0].Token)
+			}
+			if got := r.m.Reservation("x").StartMS; got != start {
+				t.Errorf("%s, migrated %t: got the start %d, want %d", name, migrates, got, start)
 			}
 			if got := r.m.Describe("x").Reservation.Value; got != pipeline.value ||
 				r.m.ReservedValueBytes() != len(got) {
@@ -353,8 +363,8 @@ func TestReservationKeepsValue(t *testing.T) {
 			}
 			x := NewListing("", "", 1)
 			r.m.ScanListing(x, 100)
-			if locks, _, _ := r.m.ListingPage(x); locks[0].Reservation.Token == 0 || locks[0].Reservation.Value != "" {
-				t.Errorf("%s: listed %+v, want a reservation without its value", name, locks[0].Reservation)
+			if locks, _, _ := r.m.ListingPage(x); locks[0].Reservation.Value != pipeline.value {
+				t.Errorf("%s: listed %+v, want a reservation with its value", name, locks[0].Reservation)
 			}
 		}
 	}

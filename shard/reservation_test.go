@@ -77,7 +77,7 @@ func TestReservationMigrates(t *testing.T) {
 			}
 			p.dst.do(release)
 			p.dst.reload(t)
-			want := ReservationView{token, 7, "web", 8e9, ""}
+			want := ReservationView{token, 7, "web", 8e9, "", 0}
 			if got := p.dst.m.Describe("x").Reservation; got != want {
 				t.Fatalf("got %+v, want %+v", got, want)
 			}

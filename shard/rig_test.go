@@ -14,6 +14,8 @@ type rig struct {
 	out  ApplyResult
 	time LeaderTime
 	buf  []byte
+	// wallMS is the wall clock of the next entry.
+	wallMS int64
 }
 
 func newRig(t testing.TB) *rig {
@@ -22,7 +24,7 @@ func newRig(t testing.TB) *rig {
 
 func (r *rig) apply(c ...Command) []Result {
 	r.t.Helper()
-	b := Batch{Time: r.time, Commands: c}
+	b := Batch{Time: r.time, WallMS: r.wallMS, Commands: c}
 	r.buf = b.AppendTo(r.buf[:0])
 	if err := r.m.Apply(r.m.Applied()+1, 1, r.buf, &r.out); err != nil {
 		r.t.Fatal(err)

@@ -125,8 +125,9 @@ func (c *coder) lock(x *lockRecord) {
 	c.uvarint32(&x.limit.value)
 	reserved := x.delay.reservation != nil
 	valued := reserved && x.delay.reservation.value != ""
+	started := reserved && x.delay.reservation.startMS != 0
 	overridden, set := x.limit.source == fromOverride, x.limit.source >= fromSetting
-	c.flags(&overridden, &reserved, &valued, &set)
+	c.flags(&overridden, &reserved, &valued, &set, &started)
 	switch {
 	case set:
 		c.uint8((*uint8)(&x.limit.source))
@@ -145,13 +146,13 @@ func (c *coder) lock(x *lockRecord) {
 		c.uvarint(&x.delay.minHoldSeq)
 	}
 	if reserved {
-		c.reservation(&x.delay.reservation, valued)
-	} else if valued {
-		c.fail("a value without a reservation")
+		c.reservation(&x.delay.reservation, valued, started)
+	} else if valued || started {
+		c.fail("a value or a start without a reservation")
 	}
 }
 
-func (c *coder) reservation(p **reservation, valued bool) {
+func (c *coder) reservation(p **reservation, valued, started bool) {
 	var r reservation
 	if !c.reading {
 		r = **p // encoding writes to its argument
@@ -163,6 +164,9 @@ func (c *coder) reservation(p **reservation, valued bool) {
 	c.varint(&r.end)
 	if valued {
 		c.reservedValue(&r.value)
+	}
+	if started {
+		c.reservedMS(&r.startMS)
 	}
 	if c.reading {
 		r.client, r.value = strings.Clone(r.client), strings.Clone(r.value)
@@ -176,6 +180,14 @@ func (c *coder) reservedValue(s *string) {
 	c.text(s)
 	if c.reading && *s == "" {
 		c.fail("an empty value of a reservation")
+	}
+}
+
+// reservedMS is like reservedValue for the start of a reservation, which cluster version 2 lacks.
+func (c *coder) reservedMS(ms *int64) {
+	c.varint(ms)
+	if c.reading && *ms == 0 {
+		c.fail("the start of a reservation is 0")
 	}
 }
 
@@ -214,9 +226,8 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	}
 	if k != recResult {
 		c.acquireOptions(&x.options)
-		valued := x.options.reservedValue != ""
-		stated := x.stated != 0
-		c.flags(&x.provisional, &x.recovered, &valued, &stated)
+		valued, started, stated := x.options.reservedValue != "", x.options.reservedMS != 0, x.stated != 0
+		c.flags(&x.provisional, &x.recovered, &valued, &started, &stated)
 		if stated {
 			if c.uvarint32(&x.stated); x.stated == 0 || k != recWait {
 				c.fail("a stated limit is 0, or not that of a wait")
@@ -224,6 +235,9 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 		}
 		if valued {
 			c.reservedValue(&x.options.reservedValue)
+		}
+		if started {
+			c.reservedMS(&x.options.reservedMS)
 		}
 	}
 	if k == recWait {

@@ -31,7 +31,7 @@ func (c *Command) Validate() error {
 	case KindTakeOver:
 		return cmp.Or(ValidateName(c.Name), require(c.Token != 0, "token", "must not be 0"), ValidateClient(c.Client),
 			c.validateAudit(), c.Options.validate(Exclusive),
-			require(c.Options.reserves(), "options", "must have a reservation_key and no claim"),
+			require(c.Options.Reserves(), "options", "must have a reservation_key and no claim"),
 			c.Options.ValidateReservation(Exclusive, false))
 	case KindSetLimit:
 		return cmp.Or(ValidateName(c.Name), require(c.Limit != 0, "limit", "must not be 0"))

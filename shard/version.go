@@ -24,7 +24,8 @@ func (o Options) hasUnknown() bool { return o.parse().clusterVersion == unknownV
 // stop at it, because they do not know its kind, one of its fields or one of its options.
 func (c *Command) ClusterVersion() uint32 {
 	version := max(1, kindVersions[c.Kind], c.Options.parse().clusterVersion)
-	if c.Kind == KindAcquire && (c.Owner != 0 || c.Mode == Counted && c.Limit == 0 || c.Setting != LimitStamp{}) {
+	if c.KeepsStart ||
+		c.Kind == KindAcquire && (c.Owner != 0 || c.Mode == Counted && c.Limit == 0 || c.Setting != LimitStamp{}) {
 		return max(version, 3)
 	}
 	if c.Nonce != 0 || c.ClaimsUnowned || c.KeepsValue {
@@ -35,6 +36,9 @@ func (c *Command) ClusterVersion() uint32 {
 
 // Restrict clears the fields that a cluster version lacks, and without which the command is still served.
 func (c *Command) Restrict(clusterVersion uint32) {
+	if clusterVersion < 3 {
+		c.KeepsStart = false
+	}
 	if clusterVersion < 2 {
 		c.Nonce, c.ClaimsUnowned, c.KeepsValue = 0, false, false
 	}

@@ -538,6 +538,7 @@ components:
         value: {$ref: "#/components/schemas/Value"}
         mode: {$ref: "#/components/schemas/HeldMode"}
         holders: {type: array, items: {$ref: "#/components/schemas/Holder"}}
+        holders_omitted: {type: integer, description: "The holds beyond the first 1,000, or in a list the first 16."}
         limit: {type: integer, description: The capacity of a counted lock.}
         permits_held: {type: integer, description: Present for a counted lock. May exceed a lowered limit.}
         limit_setting: {$ref: "#/components/schemas/LimitSetting"}
@@ -558,7 +559,8 @@ components:
         client: {type: string, description: The client that made the reservation.}
         remaining_ms: {type: integer}
         token: {$ref: "#/components/schemas/Token"}
-        value: {type: string, description: Of the acquire or take-over that made the reservation. List omits it.}
+        value: {type: string, description: Of the acquire or take-over that made the reservation.}
+        reserved_unix_ms: {type: integer, format: int64, description: "Its start, for display. Absent if not recorded."}
     Holder:
       type: object
       required: [holder, token, mode, permits, held_for_ms, session]

@@ -86,6 +86,7 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 		{"min_hold_owner", nonzero(a.MinHoldOwner)}, {"pools", onlyIf(len(a.Pools) > 0, each(a.Pools, poolOut))},
 		{"permits_held", onlyIf(a.Mode == lockv1.Mode_MODE_COUNTED, a.PermitsHeld)},
 		limitAs("limit_setting", a.LimitSetting), {"overridden_limit", nonzero(a.OverriddenLimit)},
+		{"holders_omitted", nonzero(a.HoldersOmitted)},
 	}
 }
 
@@ -104,7 +105,7 @@ func reservationAs(key string, r *lockv1.Reservation) member {
 	}
 	return member{key, object{
 		{"handle", r.Handle}, {"client", r.Client}, {"remaining_ms", r.RemainingMs}, {"token", r.Token},
-		{"value", nonzero(r.Value)},
+		{"value", nonzero(r.Value)}, {"reserved_unix_ms", nonzero(r.ReservedUnixMs)},
 	}}
 }
 

@@ -250,6 +250,7 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
 		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(t.shard),
 		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: t.newVersion(v.Version, v.Reservation).String()}
+	d.HoldersOmitted = v.Version.Holders - uint32(len(v.Holders))
 	if v.Mode == 0 || v.Mode == shard.Counted {
 		d.LimitSetting = proto.CloneOf(t.permitLimits.Table.Lookup(v.Name))
 		d.PermitsHeld, d.OverriddenLimit = v.Permits, v.OverriddenLimit
@@ -281,7 +282,8 @@ func (t *termEnv) describeReservation(name string, r shard.ReservationView) *loc
 // wireReservation converts a reservation to its wire form, even if it has expired.
 func (t *termEnv) wireReservation(name string, r shard.ReservationView) *lockv1.Reservation {
 	return &lockv1.Reservation{Handle: lockv1.FormatHandle(name, uint64(r.Token), r.Key), Client: r.Client,
-		RemainingMs: uint64((t.remainingOf(r) + ms - 1) / ms), Token: uint64(r.Token), Value: r.Value}
+		RemainingMs: uint64((t.remainingOf(r) + ms - 1) / ms), Token: uint64(r.Token), Value: r.Value,
+		ReservedUnixMs: r.StartMS}
 }
 
 // remainingOf returns the rest of a reservation in ns, at the current leader time.

@@ -166,6 +166,7 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 	default:
 		return invalid("op", "must be an operation that this node supports")
 	}
+	c.KeepsStart = c.Options.Reserves()
 	c.Restrict(r.clusterVersion)
 	if len(req.OtherOwners) > 0 {
 		r.selectOwner(req.OtherOwners, c)

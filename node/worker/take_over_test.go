@@ -118,3 +118,17 @@ func TestValuesReduceCapacityForReservations(t *testing.T) {
 		t.Errorf("a shard admits %d reservations with values, and %d without", valued, plain)
 	}
 }
+
+func TestReservationKeepsStart(t *testing.T) {
+	for _, version := range []uint32{2, 3} {
+		s := newSim(t, 4, 3, 1, atClusterVersion(version))
+		s.waitLeader(1)
+		granted := s.client(1, 600_000).reserve("x", "").GetAcquire().GetGranted()
+		s.run(second)
+		first := s.describeNow("x").Reservation.ReservedUnixMs
+		next := s.do(1, 9, takeOverReq("x", granted.GetToken(), 60_000)).GetTakeOver().GetReservation().ReservedUnixMs
+		if version == 2 && (first != 0 || next != 0) || version == 3 && (first == 0 || next < first+1000) {
+			t.Errorf("cluster version %d: reserved at %d, and taken over at %d", version, first, next)
+		}
+	}
+}

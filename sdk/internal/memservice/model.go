@@ -283,7 +283,8 @@ func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 	return d
 }
 
-// List describes the locks in use whose names have a prefix, sorted by name. Like the real service, it omits values.
+// List describes the locks in use whose names have a prefix, sorted by name. Like the real service, it omits the values
+// of holds.
 func (m *Model) List(prefix string) (locks []*lockv1.DescribeResponse) {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(m.delayed)), maps.Keys(m.minHolds))
 	for _, a := range m.acquires {
@@ -295,9 +296,6 @@ func (m *Model) List(prefix string) (locks []*lockv1.DescribeResponse) {
 		if strings.HasPrefix(name, prefix) && (len(d.Holders) > 0 || d.Waiters+d.DelayedMs > 0) {
 			for _, h := range d.Holders {
 				h.Options = nil
-			}
-			if d.Reservation != nil {
-				d.Reservation.Value = ""
 			}
 			locks = append(locks, d)
 		}

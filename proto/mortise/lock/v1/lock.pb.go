@@ -718,11 +718,14 @@ type Reservation struct {
 	// The token of the grant or take-over that made the reservation. TakeOver and ForceRelease accept it, and also end a
 	// claim.
 	Token uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
-	// The value of the acquire or take-over that made the reservation. List omits it. It is empty if the acquire arrived
-	// below cluster version 2.
-	Value         string `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The value of the acquire or take-over that made the reservation. It is empty if the acquire arrived below cluster
+	// version 2.
+	Value string `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`
+	// The leader's wall clock at the grant or take-over that made the reservation, for display only. It is 0 if the
+	// request arrived below cluster version 3.
+	ReservedUnixMs int64 `protobuf:"varint,6,opt,name=reserved_unix_ms,json=reservedUnixMs,proto3" json:"reserved_unix_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Reservation) Reset() {
@@ -788,6 +791,13 @@ func (x *Reservation) GetValue() string {
 		return x.Value
 	}
 	return ""
+}
+
+func (x *Reservation) GetReservedUnixMs() int64 {
+	if x != nil {
+		return x.ReservedUnixMs
+	}
+	return 0
 }
 
 // StreamRequest is one frame from the client.
@@ -3325,9 +3335,11 @@ type DescribeResponse struct {
 	// The limit that the latest acquire with a limit has passed, if a setting overrides it with another value.
 	OverriddenLimit uint32 `protobuf:"varint,15,opt,name=overridden_limit,json=overriddenLimit,proto3" json:"overridden_limit,omitempty"`
 	// The permits in use, for MODE_COUNTED. They may exceed a lowered limit.
-	PermitsHeld   uint32 `protobuf:"varint,16,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PermitsHeld uint32 `protobuf:"varint,16,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
+	// The number of holds that holders lacks. Describe returns at most 1,000 holders, and List at most 16.
+	HoldersOmitted uint32 `protobuf:"varint,17,opt,name=holders_omitted,json=holdersOmitted,proto3" json:"holders_omitted,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DescribeResponse) Reset() {
@@ -3468,6 +3480,13 @@ func (x *DescribeResponse) GetOverriddenLimit() uint32 {
 func (x *DescribeResponse) GetPermitsHeld() uint32 {
 	if x != nil {
 		return x.PermitsHeld
+	}
+	return 0
+}
+
+func (x *DescribeResponse) GetHoldersOmitted() uint32 {
+	if x != nil {
+		return x.HoldersOmitted
 	}
 	return 0
 }
@@ -5015,13 +5034,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vmin_hold_ms\x18\x02 \x01(\x04R\tminHoldMs\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\tR\x05value\x12'\n" +
 	"\x0freservation_key\x18\x04 \x01(\x04R\x0ereservationKey\x12\x14\n" +
-	"\x05claim\x18\x05 \x01(\x04R\x05claim\"\x8c\x01\n" +
+	"\x05claim\x18\x05 \x01(\x04R\x05claim\"\xb6\x01\n" +
 	"\vReservation\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\tR\x06handle\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
-	"\x05value\x18\x05 \x01(\tR\x05value\"b\n" +
+	"\x05value\x18\x05 \x01(\tR\x05value\x12(\n" +
+	"\x10reserved_unix_ms\x18\x06 \x01(\x03R\x0ereservedUnixMs\"b\n" +
 	"\rStreamRequest\x12+\n" +
 	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\x12$\n" +
 	"\rauthorization\x18\x02 \x01(\tR\rauthorization\"\x83\n" +
@@ -5230,7 +5250,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
 	"\await_ms\x18\x04 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
 	"\n" +
-	"\b_wait_ms\"\xfd\x04\n" +
+	"\b_wait_ms\"\xa6\x05\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -5249,7 +5269,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05pools\x18\r \x03(\v2\x15.mortise.lock.v1.PoolR\x05pools\x12B\n" +
 	"\rlimit_setting\x18\x0e \x01(\v2\x1d.mortise.lock.v1.LimitSettingR\flimitSetting\x12)\n" +
 	"\x10overridden_limit\x18\x0f \x01(\rR\x0foverriddenLimit\x12!\n" +
-	"\fpermits_held\x18\x10 \x01(\rR\vpermitsHeld\"D\n" +
+	"\fpermits_held\x18\x10 \x01(\rR\vpermitsHeld\x12'\n" +
+	"\x0fholders_omitted\x18\x11 \x01(\rR\x0eholdersOmitted\"D\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04turn\x18\x01 \x01(\tR\x04turn\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
