@@ -355,3 +355,33 @@ func TestReservationIsShownAndReleased(t *testing.T) {
 		}
 	}
 }
+
+func TestLockCommandsSayWhatTheyOmit(t *testing.T) {
+	reserved := &lockv1.DescribeResponse{Name: "x", DelayedMs: 1, Reservation: &lockv1.Reservation{
+		Client: "web", Token: 1876543210987654, Value: "a\nb", ReservedUnixMs: 1_800_000_000_000,
+	}}
+	claimed := &lockv1.DescribeResponse{
+		Name: "x", Holders: []*lockv1.Holder{{Client: "worker", Token: 9}}, Reservation: reserved.Reservation,
+	}
+	crowded := &lockv1.DescribeResponse{
+		Name: "x", Holders: claimed.Holders, HoldersOmitted: 24, Waiters: 130, Queue: []*lockv1.Waiter{{}},
+	}
+	for _, c := range []struct {
+		lock          *lockv1.DescribeResponse
+		command, want string
+	}{
+		{reserved, "ls", `value "a\nb"`},
+		{reserved, "ls", "reserved by web since 2027-01-15T08:00:00Z"},
+		{reserved, "show", "reserved by web since 2027-01-15T08:00:00Z"},
+		{reserved, "release --force --reason r --yes", "had already ended; nothing was released"},
+		{claimed, "release --force --reason r --yes --token 9", "this also ends the reservation"},
+		{crowded, "ls", "(24 more holders)"},
+		{crowded, "show", "(24 more holders)"},
+		{crowded, "show", "(129 more waiters)"},
+	} {
+		s := run(t, serveFake(t, &fakeCluster{state: c.lock}), strings.Fields("lock "+c.command+" x")...)
+		if s.err != nil || !strings.Contains(s.out+s.errs, c.want) {
+			t.Errorf("lock %s: got %v, output %q %q, want %q", c.command, s.err, s.out, s.errs, c.want)
+		}
+	}
+}

@@ -84,6 +84,12 @@ func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token
 		return cli.Errorf(cli.NotFound, show, "no hold of %s has token %d; current tokens: %s",
 			l.Name, token, strings.Join(tokens, ", "))
 	}
+	if l.HoldersOmitted > 0 && token == 0 {
+		holders += ", and leave " + cli.Plural(l.HoldersOmitted, "more hold")
+	}
+	if l.Reservation != nil {
+		holders += "; this also ends the reservation"
+	}
 	err := a.Confirm("this will force-release %s, held by%s; the holder may still be running", l.Name, holders)
 	if err != nil {
 		return err
@@ -125,6 +131,10 @@ func (a app) endMinHold(ctx context.Context, name string, token uint64, kind, st
 	}
 	if err != nil && !hasEnded(err) {
 		return err
+	}
+	if err != nil && !a.Unconfirmed() { // the lock may have another reservation by now
+		a.Logf("the %s of %s with token %d had already ended; nothing was released", kind, name, token)
+		return nil
 	}
 	a.Logf("the %s of %s has ended", kind, name)
 	return nil

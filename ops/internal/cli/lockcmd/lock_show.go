@@ -21,7 +21,7 @@ import (
 )
 
 // lockTable has one row for each holder. With details it also shows their sessions, and any values. Values are quoted,
-// because they may contain control characters.
+// because they may contain control characters. Without details it adds the value of a reservation to its description.
 func lockTable(
 	details bool, demand func(*lockv1.DescribeResponse) diagnosis.Demand, locks ...*lockv1.DescribeResponse,
 ) *cli.Table {
@@ -36,7 +36,10 @@ func lockTable(
 	t := cli.NewTable(strings.Join(header, " "))
 	add := func(cells ...any) { t.Add(cells[:len(header)]...) }
 	for _, l := range locks {
-		reserved, waiters := cli.Parenthesize(describeReservation(l.Reservation)), waitersCell(demand(l))
+		reserved, waiters := cli.Parenthesize(describeWithValue(l.Reservation)), waitersCell(demand(l))
+		if details {
+			reserved = cli.Parenthesize(describeReservation(l.Reservation))
+		}
 		if lockv1.IsTurn(l.Name) && len(l.Holders) > 0 {
 			add(l.Name, "pool", nil, "(first waiter: "+l.Holders[0].Client+")", nil, nil, waiters, nil, nil)
 			continue
@@ -45,6 +48,9 @@ func lockTable(
 			token := cli.If(h.Token != 0, h.Token) // not revealed in the fast tier
 			add(l.Name, h.Mode, permits(h.Permits, l), h.Client+reserved, token, cli.Millis(h.HeldForMs),
 				waiters, h.Session, strconv.Quote(h.Options.GetValue()))
+		}
+		if l.HoldersOmitted > 0 {
+			add(l.Name, l.Mode, nil, "("+cli.Plural(l.HoldersOmitted, "more holder")+")", nil, nil, waiters, nil, nil)
 		}
 		if len(l.Holders) == 0 {
 			delay := "(lock-delay: "
@@ -70,10 +76,14 @@ func describeReservation(r *lockv1.Reservation) string {
 	if r == nil {
 		return ""
 	}
-	return fmt.Sprintf("reserved by %s, %s left", r.Client, cli.Millis(r.RemainingMs))
+	since := ""
+	if r.ReservedUnixMs != 0 {
+		since = " since " + time.UnixMilli(r.ReservedUnixMs).UTC().Format(time.RFC3339)
+	}
+	return fmt.Sprintf("reserved by %s%s, %s left", r.Client, since, cli.Millis(r.RemainingMs))
 }
 
-// describeWithValue is like describeReservation, but adds the value, which can be too long for a table.
+// describeWithValue is like describeReservation, but adds the value.
 func describeWithValue(r *lockv1.Reservation) string {
 	if r.GetValue() == "" {
 		return describeReservation(r)
@@ -152,7 +162,7 @@ names have +pool in WAITERS, and 'mortise lock show' lists the callers.
 		ctx, done := cli.ReuseConnection(ctx)
 		defer done()
 		q := &lockv1.ListRequest{Prefix: strings.Join(args, ""), Order: order}
-		var truncated bool
+		var truncated, restricted bool
 		var locks []*lockv1.DescribeResponse
 		var unreachable []uint32
 		for more := true; more; more = q.PageToken != "" && len(locks) < *limit {
@@ -162,10 +172,13 @@ names have +pool in WAITERS, and 'mortise lock show' lists the callers.
 				return err
 			}
 			locks, unreachable = append(locks, r.Locks...), append(unreachable, r.UnreachableShards...)
-			q.PageToken, truncated = r.NextPageToken, r.Truncated
+			q.PageToken, truncated, restricted = r.NextPageToken, r.Truncated, r.Restricted
 		}
 		if len(locks) == 0 {
 			a.explainStar(q.Prefix)
+		}
+		if restricted {
+			a.Logf("the list has only the locks that you may read")
 		}
 		remedy := fmt.Sprint(*limit, " locks; raise --limit or use a longer prefix")
 		if truncated && *limit >= maxPage {
@@ -222,10 +235,10 @@ func newLockShow(a app) *cobra.Command {
 			`Shows the holders and waiters of a lock, using a linearizable read. The session IDs
 can be passed to 'mortise session revoke'. Exits with 66 if the lock is free. If the
 lock should survive the loss of a region, a last line says whether it would now.
-For a reserved lock, it shows the reserving client, the time left, the handle and
-any value. WAITERS includes the callers of each pool that waits for the lock, which
-are listed in order. A pool is omitted unless you may read its first name. For a
-counted lock, it shows the limit, its origin and the permits in use.
+For a reserved lock, it shows the reserving client, the start, the time left, the
+handle and any value. WAITERS includes the callers of each pool that waits for the
+lock, which are listed in order. A pool is omitted unless you may read its first name.
+For a counted lock, it shows the limit, its origin and the permits in use.
 
 With --tier fast, shows the fast lock of that name. That read is not linearizable.
 ` + cli.ExitCodes(66, 69),
@@ -269,6 +282,9 @@ func queueSections(l *lockv1.DescribeResponse, d diagnosis.Demand) []any {
 	queue := cli.NewTable("POSITION WAITER MODE PERMITS WAITING SESSION")
 	for i, w := range l.Queue {
 		queue.Add(i, w.Client, w.Mode, permits(w.Permits, l), cli.Millis(w.WaitingMs), w.Session)
+	}
+	if shown := uint64(len(l.Queue)); shown > 0 && shown < l.Waiters {
+		queue.Add(nil, "("+cli.Plural(l.Waiters-shown, "more waiter")+")", nil, nil, nil, nil)
 	}
 	return append([]any{queue.IfAny()}, poolSections(d)...)
 }

@@ -65,9 +65,10 @@ func TestTakeOverCLI(t *testing.T) {
 		t.Errorf("got %v, want the reservation's value", err)
 	}
 	if _, o := e2e.Call(t, dev.HTTP, "List?prefix=deploy/", nil); !strings.Contains(fmt.Sprint(o), handle) ||
-		strings.Contains(fmt.Sprint(o), "frozen") {
-		t.Errorf("List: got %v, want the reservation without its value", o)
+		!strings.Contains(fmt.Sprint(o), "frozen") || !strings.Contains(fmt.Sprint(o), "reserved_unix_ms") {
+		t.Errorf("List: got %v, want the reservation with its value and its start", o)
 	}
+	cli("lock ls deploy/", 0, "reserved by alice since 20", `"frozen"`)
 
 	cli("lock unreserve "+handle, 0)
 	if status := second.Wait(t, time.Minute); status != 0 {
