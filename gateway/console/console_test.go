@@ -198,7 +198,7 @@ func TestPagesAgreeOnPartialOutage(t *testing.T) {
 			if !strings.Contains(body, "Some locks are unavailable:</b> 1 of 3 shards have no leader: 2") {
 				t.Errorf("%s does not report the outage", path)
 			}
-			for _, claim := range []string{"No lock", "No session", "for no lock", "0 held", "No recent"} {
+			for _, claim := range []string{"No strict lock", "No session", "for no lock", "0 held", "No recent"} {
 				if strings.Contains(body, claim) {
 					t.Errorf("%s claims %q", path, claim)
 				}
@@ -255,7 +255,7 @@ func TestOutage(t *testing.T) {
 		}{
 			{overview([]uint32{0}, true), []string{">62</p>"}},
 			{overview([]uint32{0, 1}, true), []string{"Some locks are unavailable", lastKnown}},
-			{overview([]uint32{0, 1, 2}, true), []string{"All locks are unavailable", lastKnown, ">340</p>"}},
+			{overview([]uint32{0, 1, 2}, true), []string{"All strict locks are unavailable", lastKnown, ">340</p>"}},
 			{overview([]uint32{0, 1, 2}, false), []string{"charts below show old data"}},
 		} {
 			for _, part := range c.want {

@@ -39,6 +39,7 @@ var functions = template.FuncMap{
 	"isTurn":        lockv1.IsTurn,
 	"omitted":       func(n int, list any) int { return max(reflect.ValueOf(list).Len()-n, 0) },
 	"inc":           func(n int) int { return n + 1 },
+	"sum":           sum,
 	"gauge":         newGauge,
 	"json":          func(v any) (string, error) { b, err := json.Marshal(v); return string(b), err },
 }
@@ -74,6 +75,13 @@ func setParam(u *url.URL, name string, value any) string {
 func first(n int, list any) any {
 	v := reflect.ValueOf(list)
 	return v.Slice(0, min(n, v.Len())).Interface()
+}
+
+func sum(numbers ...any) (total int) {
+	for _, n := range numbers {
+		total += int(toFloat(n))
+	}
+	return total
 }
 
 // toFloat converts a number of any type. It panics for other types, which fails the template.

@@ -42,6 +42,17 @@ func (h *history) Latest() *placementv1.HistoryPoint {
 	return nil
 }
 
+// Span returns the name of the period, or the age of the history if that is shorter, as after a restart.
+func (h *history) Span() string {
+	const margin = 0.95 // the first point lies within the period
+	if points := h.Value.GetPoints(); len(points) > 0 {
+		if age := time.Since(time.UnixMilli(points[0].UnixMs)); age.Seconds() < margin*h.Period.length.Seconds() {
+			return formatDuration(max(age, time.Second).Round(time.Second))
+		}
+	}
+	return h.Period.Name
+}
+
 // Lost returns the number of holds lost in the period.
 func (h *history) Lost() (holds uint64) {
 	for _, p := range h.Value.GetPoints() {
@@ -59,39 +70,61 @@ type chartData struct {
 }
 
 type heatRow struct {
-	Region  string    `json:"region"`
-	First   uint32    `json:"first"`
-	Last    uint32    `json:"last"`
-	Rates   []float64 `json:"rates"`
-	Busiest []uint32  `json:"busiest"`
+	Region  string     `json:"region"`
+	First   uint32     `json:"first"`
+	Last    uint32     `json:"last"`
+	Rates   []*float64 `json:"rates"`
+	Busiest []uint32   `json:"busiest"`
 }
 
-// Charts returns the data to draw.
+// Charts returns the data to draw. It inserts a point without values into each gap, so that no line crosses the gap.
 func (h *history) Charts() chartData {
-	round := func(x float64) float64 { return math.Round(x*100) / 100 } // keeps the page small
 	data := chartData{Series: map[string][]*float64{}}
-	for _, p := range h.Value.GetPoints() {
+	for _, r := range h.Value.GetHeatMap() {
+		data.Rows = append(data.Rows, heatRow{Region: r.Region, First: r.FirstShard, Last: r.LastShard})
+	}
+	add := func(i int, unixMS int64, known bool) {
+		p := h.Value.Points[i]
 		values := clusterSeries(p)
 		if h.ofNode {
 			values = nodeSeries(p.Node)
 		}
 		for key, value := range values {
-			known := new(round(value))
-			if h.ofNode && p.Node == nil {
-				known = nil
-			}
-			data.Series[key] = append(data.Series[key], known)
+			data.Series[key] = append(data.Series[key], valueIf(known && h.knows(p, key), value))
 		}
-		data.Series["time"] = append(data.Series["time"], new(round(float64(p.UnixMs)/1e3)))
+		data.Series["time"] = append(data.Series["time"], valueIf(true, float64(unixMS)/1e3))
+		for k, r := range h.Value.HeatMap {
+			row := &data.Rows[k]
+			row.Rates = append(row.Rates, valueIf(known && !p.RatesUnknown, float64(r.Rates[i])))
+			row.Busiest = append(row.Busiest, r.BusiestShards[i])
+		}
 	}
-	for _, r := range h.Value.GetHeatMap() {
-		row := heatRow{Region: r.Region, First: r.FirstShard, Last: r.LastShard, Busiest: r.BusiestShards}
-		for _, rate := range r.Rates {
-			row.Rates = append(row.Rates, round(float64(rate)))
+	for i, p := range h.Value.GetPoints() {
+		if p.AfterGap && i > 0 {
+			add(i, (h.Value.Points[i-1].UnixMs+p.UnixMs)/2, false)
 		}
-		data.Rows = append(data.Rows, row)
+		add(i, p.UnixMs, true)
 	}
 	return data
+}
+
+// knows reports whether a point has the value of a series. Failures are shown even if only some gateways reported them.
+func (h *history) knows(p *placementv1.HistoryPoint, key string) bool {
+	switch {
+	case h.ofNode:
+		return p.Node != nil
+	case key == "acquires", key == "queued", key == "failed" && p.FailureRate == 0:
+		return !p.RatesUnknown
+	}
+	return true
+}
+
+// valueIf returns nil for an unknown value. It rounds the others to keep the page small.
+func valueIf(known bool, value float64) *float64 {
+	if !known {
+		return nil
+	}
+	return new(math.Round(value*100) / 100)
 }
 
 func clusterSeries(p *placementv1.HistoryPoint) map[string]float64 {

@@ -1,9 +1,7 @@
 package console
 
 import (
-	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
@@ -11,8 +9,6 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
@@ -62,8 +58,8 @@ type lockData struct {
 	Demand   diagnosis.Demand
 	// SeesAllPools is set if the viewer may read every turn. The gateway omits the pools of the other turns.
 	SeesAllPools bool
-	// Released is the token of the hold that the viewer has just force-released, or 0.
-	Released uint64
+	// Released is nil unless the page is the response to a forced release.
+	Released *releaseOutcome
 	Losses   *result[*placementv1.ListLossesResponse]
 	// Why is nil unless the viewer asked for it, because it scans all lock tables.
 	Why *result[waitTree]
@@ -79,18 +75,18 @@ func (v *visit) describe(name string) *result[*lockv1.DescribeResponse] {
 		&lockv1.DescribeRequest{Name: name})
 }
 
-func (v *visit) lock() {
-	name := v.param("name")
+func (v *visit) lock() { v.renderLock(v.param("name"), nil) }
+
+func (v *visit) renderLock(name string, released *releaseOutcome) {
 	d := lockData{
 		result: v.describe(name), Name: name, MayForce: v.identity.Allows(policy.Force, name),
-		Losses: v.fetchLosses(name), SeesAllPools: v.identity.Allows(policy.Read, ""),
+		Losses: v.fetchLosses(name), SeesAllPools: v.identity.Allows(policy.Read, ""), Released: released,
 	}
 	v.calls.Wait()
 	if r := d.Losses.Value; r != nil {
-		r.Losses = slices.DeleteFunc(r.Losses, func(l *placementv1.Loss) bool { return l.Hold.GetName() != name })
-	}
-	if token, _ := strconv.ParseUint(v.param("released"), 10, 64); d.Value != nil && !inUse(d.Value, token) {
-		d.Released = token
+		r.Losses = slices.DeleteFunc(r.Losses, func(l *placementv1.Loss) bool {
+			return l.Hold.GetName() != name && (l.Hold.GetName() != "" || !strings.HasPrefix(name, l.CommonPrefix))
+		})
 	}
 	if d.Value != nil {
 		d.Demand = collect.Demand(v.ctx, v.invoke, d.Value)
@@ -116,81 +112,4 @@ func (v *visit) why(lock *lockv1.DescribeResponse) *result[waitTree] {
 	}
 	steps, truncated := graph.Why(lock)
 	return &result[waitTree]{Value: waitTree{steps, truncated || graph.Incomplete}}
-}
-
-// inUse reports whether the lock has a hold, a reservation or a minimum hold with the given token.
-func inUse(lock *lockv1.DescribeResponse, token uint64) bool {
-	return holder(lock, token) != nil || lock.Reservation.GetToken() == token || lock.MinHoldToken == token
-}
-
-// holder returns the hold with the given fencing token, or nil.
-func holder(lock *lockv1.DescribeResponse, token uint64) *lockv1.Holder {
-	for _, h := range lock.GetHolders() {
-		if h.Token == token {
-			return h
-		}
-	}
-	return nil
-}
-
-// releaseData describes the forced release of one hold. The form names the hold by its fencing token, so that it cannot
-// release a later holder's.
-type releaseData struct {
-	*result[*lockv1.DescribeResponse]
-	Name, Reason string
-	Token        uint64
-	// Failure is the error of the submitted form.
-	Failure *problem
-}
-
-// Holder returns the hold to release, or nil if it has ended.
-func (d releaseData) Holder() *lockv1.Holder {
-	if d.Reservation() != nil && len(d.Value.Holders) > 0 {
-		return d.Value.Holders[0]
-	}
-	return holder(d.Value, d.Token)
-}
-
-// Reservation returns the reservation that the release would end, or nil.
-func (d releaseData) Reservation() *lockv1.Reservation {
-	if r := d.Value.GetReservation(); r.GetToken() == d.Token || holder(d.Value, d.Token) != nil {
-		return r
-	}
-	return nil
-}
-
-// EndsMinHold reports whether the release would end the minimum hold of an ended hold.
-func (d releaseData) EndsMinHold() bool { return d.Token != 0 && d.Value.GetMinHoldToken() == d.Token }
-
-func (v *visit) releaseForm() releaseData {
-	token, _ := strconv.ParseUint(v.param("token"), 10, 64) // the gateway rejects 0
-	return releaseData{Name: v.param("name"), Token: token, Reason: strings.TrimSpace(v.r.PostFormValue("reason"))}
-}
-
-func (v *visit) confirmRelease() { v.renderRelease(v.releaseForm(), http.StatusOK) }
-
-func (v *visit) renderRelease(d releaseData, code int) {
-	d.result = v.describe(d.Name)
-	v.render(page{Template: "release", Section: "locks", Title: "Force release", Status: code, Data: d})
-}
-
-func (v *visit) release() {
-	d := v.releaseForm()
-	_, err := v.invoke(v.ctx, lockv1.LockService_ForceRelease_FullMethodName,
-		&lockv1.ForceReleaseRequest{Name: d.Name, Token: &d.Token, Reason: d.Reason})
-	// A form that is submitted twice finds the hold ended, which is what the viewer asked for.
-	if err == nil || reason.FromError(err) == reason.TokenNotCurrent {
-		v.redirect(link("lock", "name", d.Name, "released", d.Token))
-		return
-	}
-	d.Failure = v.explain(err)
-	switch status.Code(err) {
-	case codes.PermissionDenied:
-		v.renderRelease(d, http.StatusForbidden)
-	case codes.InvalidArgument, codes.FailedPrecondition:
-		v.renderRelease(d, http.StatusBadRequest)
-	default:
-		d.Failure.Detail += ". The hold may have been released; it is safe to submit the form again."
-		v.renderRelease(d, http.StatusServiceUnavailable)
-	}
 }

@@ -1,47 +1,16 @@
 package console
 
 import (
-	"context"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
-// endedHold is a service whose holds have all ended.
-type endedHold struct{ service }
-
-func (s endedHold) Call(ctx context.Context, c api.Caller, m api.Method, req proto.Message) (api.Response, error) {
-	if m != lockv1.LockService_ForceRelease_FullMethodName {
-		return s.service.Call(ctx, c, m, req)
-	}
-	f := &lockv1.Failure{
-		Code: int32(codes.FailedPrecondition), Detail: &lockv1.ErrorDetail{Reason: reason.TokenNotCurrent},
-	}
-	return api.Response{}, f.Err()
-}
-
-func TestRepeatedReleaseSucceeds(t *testing.T) {
-	w := httptest.NewRecorder()
-	v := &visit{
-		cfg: &Config{Service: endedHold{service{responses: map[string]proto.Message{
-			"Describe": new(lockv1.DescribeResponse),
-		}}}, ClusterName: func() string { return "prod" }},
-		ctx: t.Context(), w: w, r: httptest.NewRequest(http.MethodPost, "/ui/release?name=x&token=7", nil),
-	}
-	v.release()
-	if to := w.Header().Get("Location"); w.Code != http.StatusSeeOther || !strings.Contains(to, "released=7") {
-		t.Errorf("got status %d and the location %q, want a redirect to the lock", w.Code, to)
-	}
-}
+type responses = map[string]proto.Message
 
 func TestPagesExplainState(t *testing.T) {
 	minHold := &lockv1.DescribeResponse{Name: "x", DelayedMs: 86_400_000, MinHoldToken: 7, MinHoldOwner: "payouts"}
@@ -54,7 +23,6 @@ func TestPagesExplainState(t *testing.T) {
 			Kind: placementv1.LossKind(kind), Client: client, Hold: &lockv1.LostHold{Name: "x", Actor: "op"},
 		})
 	}
-	type responses = map[string]proto.Message
 	for _, c := range []struct {
 		path      string
 		responses responses

@@ -75,10 +75,12 @@ func shardRows(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 	return rows
 }
 
-// matches reports whether the filter is empty, or is the shard's ID, its region or the name of one of its nodes.
+// matches reports whether the filter is empty, or is the shard's ID, its region, the name of one of its nodes or one
+// of its prefixes.
 func (s shardRow) matches(filter string) bool {
 	return filter == "" || filter == fmt.Sprint(s.Shard.Id) || filter == s.Shard.Region ||
-		slices.ContainsFunc(s.Replicas(), func(r replicaChip) bool { return r.Node == filter })
+		slices.ContainsFunc(s.Replicas(), func(r replicaChip) bool { return r.Node == filter }) ||
+		slices.ContainsFunc(s.Shard.Owns, func(o *placementv1.Selector) bool { return o.Prefix == filter })
 }
 
 // Level returns the severity of the shard's state, as in nodeCard.
@@ -115,8 +117,9 @@ func (s shardRow) Replicas() (chips []replicaChip) {
 	return chips
 }
 
-// Names summarizes the lock names that the shard owns, as its share of each prefix's hash range.
-func (s shardRow) Names() string {
+// Names summarizes the lock names that the shard owns, as its share of each prefix's hash range. It always
+// includes the given prefix if the shard has it.
+func (s shardRow) Names(wanted string) string {
 	const maxPrefixes = 3
 	switch owns := s.Shard.Owns; {
 	case s.Shard.Id == 0:
@@ -126,17 +129,21 @@ func (s shardRow) Names() string {
 	case len(owns) == 1 && owns[0].HashFirst == owns[0].HashLast:
 		return "one isolated name"
 	}
-	shares := map[string]float64{}
+	shares, rest := map[string]float64{}, "all names"
 	for _, o := range s.Shard.Owns {
 		shares[o.Prefix] += float64(o.HashLast-o.HashFirst) / math.MaxUint64
+		if o.Prefix == "" && len(o.Excluded) > 0 {
+			rest = "all other names"
+		}
 	}
 	var parts []string
 	for i, prefix := range slices.Sorted(maps.Keys(shares)) {
-		if i == maxPrefixes {
-			parts = append(parts, "…")
-			break
+		if i < maxPrefixes || prefix == wanted {
+			parts = append(parts, formatNumber(100*shares[prefix])+"% of "+cmp.Or(prefix, rest))
 		}
-		parts = append(parts, formatNumber(100*shares[prefix])+"% of "+cmp.Or(prefix, "all names"))
+	}
+	if more := len(shares) - len(parts); more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(parts, ", "), more)
 	}
 	return strings.Join(parts, ", ")
 }

@@ -24,10 +24,22 @@ func (d topologyData) Goal(pin *placementv1.Pin) health.Goal {
 	return health.GoalOf(d.Status.Value, pin)
 }
 
+// ShardsOf returns the shards that own names of a pin.
+func (d topologyData) ShardsOf(pin *placementv1.Pin) (ids []uint32) {
+	m := d.Status.Value.GetMap()
+	names, pinned := placement.PinnedNames(m, pin.Prefix)
+	for _, s := range m.GetShards() {
+		if pinned && slices.ContainsFunc(placement.Selectors(s), names.Overlaps) {
+			ids = append(ids, s.Id)
+		}
+	}
+	return ids
+}
+
 type region struct {
 	Health *placementv1.Health
 	Zones  []zone
-	// Shards has the least healthy shards first.
+	// Shards has the lock shards with this home region, the least healthy first.
 	Shards []shardRow
 }
 
@@ -80,7 +92,7 @@ func regions(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResp
 			z.Nodes = append(z.Nodes, c)
 		}
 		for _, s := range shards {
-			if placement.Scope(s.Shard) == h.Region {
+			if s.Shard.Id != 0 && s.Shard.Region == h.Region {
 				r.Shards = append(r.Shards, s)
 			}
 		}
@@ -102,7 +114,9 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 		leaders[s.LeaderNode]++
 	}
 	for _, l := range loads.GetNodes() {
-		rates[l.Node] = l.Recent
+		if l.Reporting {
+			rates[l.Node] = l.Recent
+		}
 	}
 	cluster := health.NewCluster(st.Map, st.Nodes)
 	for _, s := range st.GetNodes() {

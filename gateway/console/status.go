@@ -42,7 +42,7 @@ type banner struct {
 func outageBanner(total bool, detail string) *banner {
 	b := &banner{Level: "critical", Title: "Some locks are unavailable", Detail: detail, LocksUnavailable: true}
 	if total {
-		b.Title = "All locks are unavailable"
+		b.Title = "All strict locks are unavailable"
 	}
 	return b
 }

@@ -110,6 +110,7 @@
       const labelEvery = Math.ceil(14 / rowHeight);
       rows.forEach((row, r) => {
         row.rates.forEach((rate, c) => {
+          if (rate === null) return;
           pen.fillStyle = shade(rate / highest);
           pen.fillRect(x(c), r * rowHeight, x(c + 1) - x(c) - gap, rowHeight - 1);
         });
@@ -125,7 +126,8 @@
       document.getElementById("heat-max").textContent = compact(highest) + "/s";
       cellAt = (event) => {
         const row = rows[Math.floor(event.offsetY / rowHeight)], c = Math.floor((event.offsetX - left) / columnWidth);
-        return row && times[c] ? {time: times[c], rate: row.rates[c], shard: row.busiest[c] || row.first} : null;
+        const known = row && times[c] && row.rates[c] !== null;
+        return known ? {time: times[c], rate: row.rates[c], shard: row.busiest[c] || row.first} : null;
       };
     }
 

@@ -307,10 +307,10 @@ func (f *fixture) testForceRelease(t *testing.T) {
 
 	// A second submission of the form must not affect the next holder.
 	f.open(t, f.releasePage())
-	f.awaitText(t, "#hold", "already ended")
+	f.awaitText(t, "#hold", "nothing to release")
 	f.fill(t, "reason", "again")
 	f.click(t, "main form button")
-	f.awaitText(t, "#released", "has ended")
+	f.awaitText(t, "#released", "nothing to release")
 	check(t, next.Check(t.Context()))
 }
 
@@ -405,7 +405,7 @@ func (f *fixture) testNoQuorum(t *testing.T) {
 	f.awaitText(t, "#state", "unavailable")
 	f.awaitText(t, "#health", "no leader", killed.Name, frozen.Name, "node-down")
 	f.awaitText(t, "#lost", "3 ") // the history needs no quorum
-	f.awaitText(t, "#unready", "All locks are unavailable")
+	f.awaitText(t, "#unready", "All strict locks are unavailable")
 	f.awaitText(t, "#held", "last known")
 	f.await(t, "failed requests",
 		`JSON.parse(document.querySelector("[data-history]").dataset.history).series.failed.some((rate) => rate > 0)`)
@@ -429,7 +429,7 @@ func (f *fixture) testNoQuorum(t *testing.T) {
 			t.Errorf("without a quorum: %+v", r)
 		}
 	}
-	f.awaitAgreement(t, "All locks are unavailable", "2 of 3 nodes are down")
+	f.awaitAgreement(t, "All strict locks are unavailable", "2 of 3 nodes are down")
 	f.open(t, "locks")
 	f.await(t, "the error of the listing", `document.querySelector("#locks .problem:not(.pending)") !== null`)
 }

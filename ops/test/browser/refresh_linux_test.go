@@ -139,7 +139,7 @@ func (f *fixture) testDoubleClick(t *testing.T) {
 	// The page times the clicks, because the browser holds back commands during a navigation.
 	evaluate[bool](t, f.tab, `((button) => (button.click(), setTimeout(() => button.click(), 150), true)
 		)(document.querySelector("main form button"))`)
-	f.awaitText(t, "#released", "has ended")
+	f.awaitText(t, "#released", "Released the hold")
 	if n := posts.Load(); n != 1 {
 		t.Errorf("the browser submitted the form %d times", n)
 	}
@@ -156,7 +156,7 @@ func (f *fixture) testHiddenTab(t *testing.T) {
 	const setHidden = `Object.defineProperty(document, "hidden", {value: %t, configurable: true}),
 		document.dispatchEvent(new Event("visibilitychange"))`
 	f.open(t, "locks?prefix=hidden/")
-	f.awaitText(t, "#locks", "No lock in use")
+	f.awaitText(t, "#locks", "No strict lock in use")
 	evaluate[bool](t, f.tab, setHidden, true)
 	lock(t, f.other, "hidden/a")
 	evaluate[bool](t, f.tab, skipMinute)

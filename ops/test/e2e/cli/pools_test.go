@@ -174,7 +174,7 @@ identities:
 		resp := e2e.Must(c.HTTPClient("viewer").Get(c.URL(c.HTTP, "/ui/lock?name=b/1")))(t)
 		defer resp.Body.Close()
 		return string(e2e.Must(io.ReadAll(resp.Body))(t))
-	}, "No client waits for this lock, except perhaps in a pool that you may not read")
+	}, "No client waits for this lock in the strict tier, except perhaps in a pool that you may not read")
 }
 
 // Each job has one session, holds the name with its number, and then waits in a pool.
