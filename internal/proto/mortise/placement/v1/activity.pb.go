@@ -197,8 +197,8 @@ func (x *NodeActivity) GetRecentAdminLosses() []*Loss {
 }
 
 // Loss is a strict hold that ended by expiry, a forced release or a revocation, or else a reservation or minimum hold
-// that an admin ended while the lock had no holder. If a session loses many holds of one shard at once, some may have no
-// record. ListLosses then returns one more Loss, without a name, that stands for all of those holds.
+// that an admin ended while the lock had no holder. If a session loses many holds of one shard at once, some may have
+// no record. ListLosses then returns one more Loss, without a name, that stands for all of those holds.
 type Loss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The wall clock of the shard's leader, for display only.
@@ -568,8 +568,8 @@ type HistoryPoint struct {
 	FailureRate float64 `protobuf:"fixed64,10,opt,name=failure_rate,json=failureRate,proto3" json:"failure_rate,omitempty"`
 	// Unset unless a node was requested and responded in this period.
 	Node *NodePoint `protobuf:"bytes,11,opt,name=node,proto3" json:"node,omitempty"`
-	// Most nodes did not respond, or had no recent report to compare with. The rates, the latencies and the point's
-	// column of the heat map then lack the activity of those nodes.
+	// Most nodes did not respond, or had no recent report to compare with. The rates of acquires and the latencies
+	// are then 0, and failure_rate and the point's column of the heat map are lower bounds.
 	RatesUnknown bool `protobuf:"varint,12,opt,name=rates_unknown,json=ratesUnknown,proto3" json:"rates_unknown,omitempty"`
 	// The node that keeps the history took no samples for a part of the period, for example because it was paused.
 	AfterGap      bool `protobuf:"varint,13,opt,name=after_gap,json=afterGap,proto3" json:"after_gap,omitempty"`

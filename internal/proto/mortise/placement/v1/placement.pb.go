@@ -1529,6 +1529,8 @@ type AwaitLimitsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The shards that have not confirmed the limits before the call's deadline, ascending.
 	PendingShards []uint32 `protobuf:"varint,1,rep,packed,name=pending_shards,json=pendingShards,proto3" json:"pending_shards,omitempty"`
+	// The leaders of all those shards have responded that they are applying the limits.
+	Applying      bool `protobuf:"varint,2,opt,name=applying,proto3" json:"applying,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1568,6 +1570,13 @@ func (x *AwaitLimitsResponse) GetPendingShards() []uint32 {
 		return x.PendingShards
 	}
 	return nil
+}
+
+func (x *AwaitLimitsResponse) GetApplying() bool {
+	if x != nil {
+		return x.Applying
+	}
+	return false
 }
 
 // Display is how the CLI and the console present the cluster.
@@ -8370,9 +8379,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x12AwaitLimitsRequest\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
-	"generation\"<\n" +
+	"generation\"X\n" +
 	"\x13AwaitLimitsResponse\x12%\n" +
-	"\x0epending_shards\x18\x01 \x03(\rR\rpendingShards\"\x1d\n" +
+	"\x0epending_shards\x18\x01 \x03(\rR\rpendingShards\x12\x1a\n" +
+	"\bapplying\x18\x02 \x01(\bR\bapplying\"\x1d\n" +
 	"\aDisplay\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"(\n" +
 	"\n" +
