@@ -78,7 +78,8 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.reject(slot, c, hash, ReasonNone, StatusModeConflict, res)
 		return
 	case c.Mode == Counted:
-		if x.limit, ok = x.limit.join(c); !ok {
+		x.limit, ok = x.limit.join(c)
+		if !ok {
 			m.reject(slot, c, hash, ReasonNone, StatusPermitLimitMismatch, res)
 			return
 		}

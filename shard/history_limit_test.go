@@ -90,7 +90,8 @@ func (h *history) compareCounted(m *Machine) {
 		}
 		for _, s := range []LimitStamp{{Generation: 1}, {1, true, 0}, {1, true, 3}} {
 			after := l.mLimit
-			if after.stamp(s); got.Follows(s) != (after == l.mLimit) {
+			after.stamp(s)
+			if got.Follows(s) != (after == l.mLimit) {
 				h.t.Fatalf("%+v: Follows(%+v) = %t", got, s, got.Follows(s))
 			}
 		}

@@ -31,7 +31,8 @@ func (w *world) changeOrSweep() {
 	if w.rng.Intn(4) == 0 {
 		s = w.shards[w.rng.Intn(len(w.shards))]
 	}
-	if c.Setting = w.settings.stamp(w.rng, c.Name); c.Setting.Generation == 0 {
+	c.Setting = w.settings.stamp(w.rng, c.Name)
+	if c.Setting.Generation == 0 {
 		return
 	}
 	s.apply(c, func(r Result) {

@@ -142,7 +142,8 @@ func (m *model) stamp(c Command) {
 	m.cover("raise during a lock-delay", l.limit > old.limit && l.delayUntil != 0 && len(l.queue) > 0)
 	rejected := false
 	for _, a := range slices.Clone(l.queue) {
-		if a.status = l.rejection(a.permits); removed && a.passedLimit() == 0 {
+		a.status = l.rejection(a.permits)
+		if removed && a.passedLimit() == 0 {
 			a.status = StatusNoLimit
 		}
 		if a.status == StatusOK {

@@ -229,7 +229,8 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 		valued, started, stated := x.options.reservedValue != "", x.options.reservedMS != 0, x.stated != 0
 		c.flags(&x.provisional, &x.recovered, &valued, &started, &stated)
 		if stated {
-			if c.uvarint32(&x.stated); x.stated == 0 || k != recWait {
+			c.uvarint32(&x.stated)
+			if x.stated == 0 || k != recWait {
 				c.fail("a stated limit is 0, or not that of a wait")
 			}
 		}

@@ -58,7 +58,8 @@ func (ids headingIDs) Generate(heading []byte, _ ast.NodeKind) []byte {
 		}
 		return -1
 	}, string(heading))
-	if ids[id]++; ids[id] > 1 {
+	ids[id]++
+	if ids[id] > 1 {
 		return fmt.Appendf(nil, "%s-%d", id, ids[id]-1)
 	}
 	return []byte(id)

@@ -44,7 +44,8 @@ func (c call) setLimit(ctx context.Context) (proto.Message, error) {
 		return c.forward(ctx)
 	}
 	result := &lockv1.SetLimitResponse{Previous: limitIn(before, req.Name)}
-	if result.PreviousLimit = result.Previous.GetLimit(); result.Previous == nil {
+	result.PreviousLimit = result.Previous.GetLimit()
+	if result.Previous == nil {
 		result.PreviousLimit = c.describeLimited(ctx, req.Name).GetLimit()
 	}
 	resp, err := c.next(ctx, placementv1.PlacementService_ChangeSettings_FullMethodName, c.limitChange(req))

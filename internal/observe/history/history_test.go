@@ -152,7 +152,8 @@ func TestPauseLeavesRatesUnknown(t *testing.T) {
 		st := status()
 		for id := range uint64(3) {
 			n := report(time.Hour+tick*interval, 1, uint64(tick)*5)
-			if n.Node = id; tick == 12 && id > 0 {
+			n.Node = id
+			if tick == 12 && id > 0 {
 				n = &placementv1.NodeStatus{Node: id}
 			}
 			st.Nodes = append(st.Nodes, n)

@@ -73,7 +73,8 @@ func expire(r *Ring, i int, prefix string, holds, named uint64) {
 
 func count(r *placementv1.ListLossesResponse) (named, unnamed uint64) {
 	for _, l := range r.Losses {
-		if unnamed += l.Unnamed; l.Hold.Name != "" {
+		unnamed += l.Unnamed
+		if l.Hold.Name != "" {
 			named++
 		}
 	}

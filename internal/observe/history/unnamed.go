@@ -33,7 +33,8 @@ func dropNames(losses []*placementv1.Loss, n int) []*placementv1.Loss {
 		if n == 0 || l.Holds <= MinNames {
 			return false
 		}
-		if seen[batchOf(l)]++; seen[batchOf(l)] <= MinNames {
+		seen[batchOf(l)]++
+		if seen[batchOf(l)] <= MinNames {
 			return false
 		}
 		n--

@@ -377,16 +377,14 @@ func useLimit(t *testing.T, s *Server, cc *grpc.ClientConn) {
 		t.Fatalf("%v, %v", g, err)
 	}
 	want := map[string]float64{"permits": 3, "locks": 1, "permits_held": 2, "waiters": 0, "overridden_locks": 1}
-	got := map[string]float64{}
-	for deadline := time.Now().Add(30 * time.Second); !maps.Equal(got, want); time.Sleep(50 * time.Millisecond) {
+	until(t, "the metrics of the limit", func() bool {
 		families, err := withTeams(s).Gather()
-		if err != nil || time.Now().After(deadline) {
-			t.Fatalf("got the metrics %v and the error %v, want %v", got, err, want)
-		}
+		got := map[string]float64{}
 		for _, f := range families {
 			if name, ok := strings.CutPrefix(f.GetName(), "mortise_limit_"); ok {
 				got[name] = f.Metric[0].Gauge.GetValue()
 			}
 		}
-	}
+		return err == nil && maps.Equal(got, want)
+	})
 }

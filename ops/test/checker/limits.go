@@ -101,7 +101,8 @@ func (x *index) checkSettings(l *lock, holds []hold) bool {
 		if l.settings == nil || h.mode != history.Counted {
 			continue
 		}
-		if h.limit = l.highestLimit(h.grantLo, h.grantHi); h.permits > h.limit {
+		h.limit = l.highestLimit(h.grantLo, h.grantHi)
+		if h.permits > h.limit {
 			x.report("P1", "held", h.grantHi, []int{h.grantLo, h.grantHi},
 				"lock %q: limit exceeded: token %d of %s has %d permits, but the limit was at most %d from %v to %v",
 				l.name, h.token, h.actor(), h.permits, h.limit, x.at(h.grantLo), x.at(h.grantHi))

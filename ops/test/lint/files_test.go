@@ -28,9 +28,10 @@ func TestFileSizes(t *testing.T) {
 // sleepExceptions maps the test files and directories that may call time.Sleep to the reason. DIR/* stands for
 // the subdirectories of DIR.
 var sleepExceptions = map[string]string{
-	"ops/test/e2e/*":       "real processes on the real clock",
-	"ops/test/browser":     "real processes on the real clock",
-	"ops/test/conformance": "real processes on the real clock",
+	"ops/test/e2e/*":         "real processes on the real clock",
+	"ops/test/browser":       "real processes on the real clock",
+	"sdk/exhaustion_test.go": "the real scheduler, whose exhaustion a bubble cannot show",
+	"ops/test/conformance":   "real processes on the real clock",
 }
 
 func TestNoSleepInTests(t *testing.T) {

@@ -23,6 +23,7 @@ var pure = []string{
 	"placement/load",
 	"placement/driver/planner",
 	"internal/tenancy/policy",
+	"internal/tenancy/limit",
 	"internal/tenancy/quota",
 	"ops/test/placementsim",
 	"internal/sketch",

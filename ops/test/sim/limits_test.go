@@ -48,7 +48,8 @@ func (w limitScenario) open() *Session { return w.AddClient().Open(defaultTTL) }
 
 func (w limitScenario) expect(g *Grant, want GrantState) {
 	w.t.Helper()
-	if w.Run(2 * second); g.State != want {
+	w.Run(2 * second)
+	if g.State != want {
 		w.t.Fatalf("got the state %d, want %d; problems: %v", g.State, want, w.problems)
 	}
 }
@@ -56,7 +57,8 @@ func (w limitScenario) expect(g *Grant, want GrantState) {
 func (w limitScenario) end() {
 	w.t.Helper()
 	end(w.t, w.World)
-	if w.final.checkHistory(); len(w.problems) > 0 {
+	w.final.checkHistory()
+	if len(w.problems) > 0 {
 		w.t.Fatal(w.problems[0])
 	}
 }
