@@ -75,7 +75,7 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 	if len(old) > 0 {
 		for i := range old {
 			n := f.node(i)
-			n.loaded, err = config.Load(config.Sources{File: n.file})
+			n.loaded, err = f.loadConfig(n.file)
 			if err != nil {
 				return nil, err
 			}
@@ -115,6 +115,18 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 		nodes = append(nodes, n)
 	}
 	return nodes, nil
+}
+
+// loadConfig loads a node's stored configuration, and updates its superusers if the console's token has changed.
+func (f *devFlags) loadConfig(file string) (*config.Loaded, error) {
+	loaded, err := config.Load(config.Sources{File: file})
+	superusers := f.serverConfig().Auth.Superusers
+	if err != nil || !f.secure || slices.Equal(loaded.Auth.Superusers, superusers) {
+		return loaded, err
+	}
+	c := loaded.Config
+	c.Auth.Superusers = superusers
+	return f.writeConfig(file, c)
 }
 
 // matchExisting checks explicit flags against an existing cluster and fills in the others from it.

@@ -80,6 +80,8 @@ func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token
 	case len(tokens) == 0:
 		return cli.Errorf(cli.NotFound, show,
 			"lock %s is not held in the strict tier; fast locks cannot be force-released", l.Name)
+	case len(targets) == 0 && l.HoldersOmitted > 0: // the token may be that of an omitted holder
+		targets, holders = []uint64{token}, fmt.Sprintf(" the holder with token %d", token)
 	case len(targets) == 0:
 		return cli.Errorf(cli.NotFound, show, "no hold of %s has token %d; current tokens: %s",
 			l.Name, token, strings.Join(tokens, ", "))
