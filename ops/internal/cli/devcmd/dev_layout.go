@@ -75,13 +75,16 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 	if len(old) > 0 {
 		for i := range old {
 			n := f.node(i)
-			n.loaded, err = f.loadConfig(n.file)
+			n.loaded, err = config.Load(config.Sources{File: n.file})
 			if err != nil {
 				return nil, err
 			}
 			nodes = append(nodes, n)
 		}
-		return nodes, f.matchExisting(nodes)
+		if err := f.matchExisting(nodes); err != nil {
+			return nil, err
+		}
+		return nodes, f.updateSuperusers(nodes)
 	}
 	keys := clusterkey.Keys{clusterkey.Generate(clusterkey.Primary)}
 	if err := os.WriteFile(f.serverConfig().ClusterKeyFile, keys.Encode(), 0o600); err != nil {
@@ -117,16 +120,16 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 	return nodes, nil
 }
 
-// loadConfig loads a node's stored configuration, and updates its superusers if the console's token has changed.
-func (f *devFlags) loadConfig(file string) (*config.Loaded, error) {
-	loaded, err := config.Load(config.Sources{File: file})
+// updateSuperusers rewrites the stored configurations that lack the console's present token.
+func (f *devFlags) updateSuperusers(nodes []*devNode) (err error) {
 	superusers := f.serverConfig().Auth.Superusers
-	if err != nil || !f.secure || slices.Equal(loaded.Auth.Superusers, superusers) {
-		return loaded, err
+	for _, n := range nodes {
+		if c := n.loaded.Config; err == nil && f.secure && !slices.Equal(c.Auth.Superusers, superusers) {
+			c.Auth.Superusers = superusers
+			n.loaded, err = f.writeConfig(n.file, c)
+		}
 	}
-	c := loaded.Config
-	c.Auth.Superusers = superusers
-	return f.writeConfig(file, c)
+	return err
 }
 
 // matchExisting checks explicit flags against an existing cluster and fills in the others from it.
