@@ -31,7 +31,7 @@ func sameTeam(a, b *Team) bool {
 // The team of the guide is valid, and survives team show in both formats.
 func TestDocumentedTeam(t *testing.T) {
 	team := mustParseTeam(t, documented(t, "teams.md"))
-	if len(team.Settings) != 6 || team.Settings[2].GetQuota().GetMaxTtlMs() != 60_000 {
+	if len(team.Settings) != 7 || team.Settings[2].GetQuota().GetMaxTtlMs() != 60_000 {
 		t.Fatalf("got %v", team.Settings)
 	}
 	asYAML, err := team.YAML()

@@ -35,13 +35,13 @@ class HookTest extends ServerTest {
             }
         }), Thread::new);
         var info = new Hook.AcquireInfo("job", Mode.EXCLUSIVE, Tier.STRICT, true);
-        Hook.Trace trace = observer.start(info);
+        Hook.Trace trace = observer.start(info, Hook.Trace.NONE);
         for (int i = 0; i <= Observer.MAX_BACKLOG; i++) {
             trace.suspect();
         }
-        assertSame(Hook.Trace.NONE, observer.start(info));
+        assertSame(Hook.Trace.NONE, observer.start(info, Hook.Trace.NONE));
         unblocked.complete(null);
-        eventually(() -> observer.start(info) != Hook.Trace.NONE);
+        eventually(() -> observer.start(info, Hook.Trace.NONE) != Hook.Trace.NONE);
         observer.close();
     }
 
