@@ -38,7 +38,7 @@ func TestReleaseReportsItsOutcome(t *testing.T) {
 			HoldsReleased: 1, Released: []*lockv1.Holder{{Client: "worker", Token: 9}},
 		},
 		"Ended the reservation or minimum hold with token 9": &lockv1.ForceReleaseResponse{MinHoldEnded: true},
-		"this request may have ended its hold":               new(lockv1.ForceReleaseResponse), // the gateway has retried
+		"this request may have ended its hold":               new(lockv1.ForceReleaseResponse),
 	} {
 		w := httptest.NewRecorder()
 		New(Config{

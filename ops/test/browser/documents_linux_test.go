@@ -18,11 +18,14 @@ const clippedText = `(() => {
 		const text = walker.currentNode, range = document.createRange();
 		range.selectNode(text);
 		let block = text.parentElement;
-		while (block.tagName !== "ARTICLE" && getComputedStyle(block).overflowX === "visible") block = block.parentElement;
+		while (block.tagName !== "ARTICLE" && getComputedStyle(block).overflowX === "visible") {
+			block = block.parentElement;
+		}
 		const edge = Math.min(block.getBoundingClientRect().right, document.documentElement.clientWidth);
 		const scrolls = getComputedStyle(block).overflowX === "auto" && !%t;
 		const cut = !scrolls && block.tagName !== "PRE" && range.getBoundingClientRect().right > edge + 1;
-		if (text.data.trim() && (cut || getComputedStyle(text.parentElement).textTransform !== "none")) found.push(text.data);
+		const capitals = getComputedStyle(text.parentElement).textTransform !== "none";
+		if (text.data.trim() && (cut || capitals)) found.push(text.data);
 	}
 	return found;
 })()`
