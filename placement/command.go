@@ -126,14 +126,16 @@ func DecodeCommand(data []byte) (*placementv1.Command, error) {
 
 // hasUnknownFields reports whether m has unknown fields at any depth.
 func hasUnknownFields(m proto.Message) (found bool) {
-	walk(m, func(s protopath.Step) { found = found || s.Kind() == protopath.UnknownAccessStep })
+	walk(m, func(s protopath.Step, _ protoreflect.Value) {
+		found = found || s.Kind() == protopath.UnknownAccessStep
+	})
 	return found
 }
 
 // walk visits everything that is set in m, at any depth and in no particular order.
-func walk(m proto.Message, visit func(protopath.Step)) {
+func walk(m proto.Message, visit func(protopath.Step, protoreflect.Value)) {
 	_ = protorange.Range(m.ProtoReflect(), func(v protopath.Values) error { // it only returns this function's errors
-		visit(v.Index(-1).Step)
+		visit(v.Index(-1).Step, v.Index(-1).Value)
 		return nil
 	})
 }

@@ -41,7 +41,7 @@ func CheckVersion(m *placementv1.Map) error {
 }
 
 // fieldVersions has the cluster version that introduced a field of placementv1.Command, or of a message within it, by
-// the field's full name. The fields of version 1 are not listed.
+// the field's full name. It has the values of singular enums too. Those of version 1 are not listed.
 var fieldVersions = map[protoreflect.FullName]uint32{
 	"mortise.placement.v1.RecoverShardCommand.bound": 2,
 	"mortise.placement.v1.PromotePinCommand.bound":   2,
@@ -50,6 +50,7 @@ var fieldVersions = map[protoreflect.FullName]uint32{
 	"mortise.placement.v1.Policy.teams":              UnionVersion,
 
 	"mortise.placement.v1.Settings.limits":              limit.Version,
+	"mortise.placement.v1.SETTING_KIND_LIMIT":           limit.Version,
 	"mortise.placement.v1.Setting.limit":                limit.Version,
 	"mortise.placement.v1.ChangeSettingsRequest.forced": limit.Version,
 }
@@ -66,9 +67,16 @@ func CheckProposal(m *placementv1.Map, c Command) error {
 
 // versionOfFields returns the newest of the fieldVersions of the fields that are set within message, or 0.
 func versionOfFields(message protoreflect.ProtoMessage) (version uint32) {
-	walk(message, func(s protopath.Step) {
-		if f := s.FieldDescriptor(); f != nil {
-			version = max(version, fieldVersions[f.FullName()])
+	walk(message, func(s protopath.Step, v protoreflect.Value) {
+		f := s.FieldDescriptor()
+		if f == nil {
+			return
+		}
+		version = max(version, fieldVersions[f.FullName()])
+		if number, ok := v.Interface().(protoreflect.EnumNumber); ok {
+			if value := f.Enum().Values().ByNumber(number); value != nil {
+				version = max(version, fieldVersions[value.FullName()])
+			}
 		}
 	})
 	return version

@@ -81,11 +81,7 @@ func addMessage(all map[string]gate, m protoreflect.MessageDescriptor, parents [
 		for _, step := range path {
 			name += fmt.Sprint(" ", step.Number())
 		}
-		all[name] = func(v uint32) bool {
-			c := new(placementv1.Command)
-			set(c.ProtoReflect(), path)
-			return placement.CheckProposal(&placementv1.Map{ClusterVersion: v}, c) != nil
-		}
+		all[name] = gateOfPath(path, protoreflect.Value{})
 		if f.IsMap() {
 			f = f.MapValue()
 		}
@@ -93,14 +89,24 @@ func addMessage(all map[string]gate, m protoreflect.MessageDescriptor, parents [
 			addMessage(all, f.Message(), path)
 		} else if f.Enum() != nil {
 			for j := range f.Enum().Values().Len() {
-				all[fmt.Sprint(name, " value ", f.Enum().Values().Get(j).Number())] = all[name]
+				number := f.Enum().Values().Get(j).Number()
+				all[fmt.Sprint(name, " value ", number)] = gateOfPath(path, protoreflect.ValueOfEnum(number))
 			}
 		}
 	}
 }
 
-// set makes the fields of a path present.
-func set(m protoreflect.Message, path []protoreflect.FieldDescriptor) {
+// gateOfPath returns the gate of a command with the result of set.
+func gateOfPath(path []protoreflect.FieldDescriptor, last protoreflect.Value) gate {
+	return func(v uint32) bool {
+		c := new(placementv1.Command)
+		set(c.ProtoReflect(), path, last)
+		return placement.CheckProposal(&placementv1.Map{ClusterVersion: v}, c) != nil
+	}
+}
+
+// set makes the fields of a path present. If last is valid, it is the value of a singular scalar at the path's end.
+func set(m protoreflect.Message, path []protoreflect.FieldDescriptor, last protoreflect.Value) {
 	f := path[0]
 	var v protoreflect.Value
 	switch {
@@ -112,11 +118,13 @@ func set(m protoreflect.Message, path []protoreflect.FieldDescriptor) {
 		m.Mutable(f).List().Append(v)
 	case f.Message() != nil:
 		v = m.Mutable(f)
+	case last.IsValid():
+		m.Set(f, last)
 	default:
 		m.Set(f, nonZero(f))
 	}
 	if len(path) > 1 {
-		set(v.Message(), path[1:])
+		set(v.Message(), path[1:], last)
 	}
 }
 
