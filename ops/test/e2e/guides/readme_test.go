@@ -189,6 +189,7 @@ func parseJSON(text string) (any, error) {
 
 // varying lists the JSON fields whose values differ between runs.
 var varying = []string{"session_id", "session", "token", "lease_until_ms", "lease_for_ms", "held_for_ms", "message",
+	"reserved_unix_ms",
 	"version", "tag", "handle", "remaining_ms"}
 
 // diffJSON compares two JSON values: the same fields, types and lengths, and the
