@@ -109,7 +109,10 @@ func lockAllTriesAtOnce(t *trial) {
 	}
 }
 
+// setLimits has its own process. Parsing and checking 100,001 names blocks an event loop, which on a busy machine would
+// cost other scenarios their leases.
 func setLimits(t *trial) {
+	t.driver = t.startDriver(t.test, t.driver.sdk)
 	c := t.open(request{})
 	c.start(request{Op: opLockAll}).returns(errInvalid).saying(`100,?000`)
 	c.start(request{Op: opLockAll, Names: t.set(mortise.MaxLockAllNames + 1)}).returns(errInvalid).saying(`100,?000`)
