@@ -54,7 +54,8 @@ func (s *Session) acquireFast(ctx context.Context, name string, wait bool, set *
 func (g *Grant) awaitFastRelease() error {
 	e := g.endState()
 	// The core ends the release sooner, unless Config.Clock lags.
-	if err := g.s.awaitAck(context.Background(), e.releaseDone, 2*core.FastReleaseTime); err != nil {
+	end := time.Duration(e.at.Load()) + 2*core.FastReleaseTime
+	if err := g.s.awaitAck(context.Background(), e.releaseDone, end); err != nil {
 		return g.unconfirmedRelease(ErrUnavailable)
 	}
 	return e.releaseErr

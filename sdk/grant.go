@@ -106,8 +106,8 @@ func (g *Grant) endState() *grantEnd {
 }
 
 // end ends the grant, unless it has ended. It fixes the deadline, because other grants keep extending the shared lease.
-func (g *Grant) end(cause error) {
-	e, now := g.endState(), g.s.clock()
+func (g *Grant) end(now time.Duration, cause error) {
+	e := g.endState()
 	e.at.CompareAndSwap(0, int64(min(now, g.validUntil(now))))
 	e.cancel(cause)
 }
@@ -267,34 +267,30 @@ func (g *Grant) checkDeadline() {
 		g.checkSuspension()
 		return
 	}
-	if g.cause() != nil {
-		return
+	if g.cause() == nil && g.s.clock() >= g.deadline() {
+		g.markLost(core.LostDeadline)
 	}
-	now := g.s.clock()
-	if now < g.deadline() {
-		return
-	}
-	loss := core.LostDeadline
+}
+
+// markLost ends the grant without waiting for a timer, and frees its lock in the background. The core reports the loss
+// within the step, so no Release or Close can find the hold intact afterwards.
+func (g *Grant) markLost(loss core.LostReason) {
+	g.s.step(func(c *core.Session, now core.Time, out *core.Output) { g.markLostInStep(c, now, out, loss) })
+}
+
+func (g *Grant) markLostInStep(c *core.Session, now core.Time, out *core.Output, loss core.LostReason) {
 	if g.maxHoldAt != 0 && now >= g.maxHoldAt {
 		loss = core.LostMaxHold
 	}
-	g.markLost(loss)
-}
-
-// markLost ends the grant without waiting for a timer, and frees its lock in the background.
-func (g *Grant) markLost(loss core.LostReason) {
-	// The core reports the loss within the step, so no Release or Close can find the hold intact afterwards.
-	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		if g.fast != nil {
-			c.MarkFastLost(now, g.fast.lock, loss, out)
-		} else {
-			c.MarkLost(now, g.acquire, loss, out)
-		}
-	})
+	if g.fast != nil {
+		c.MarkFastLost(now, g.fast.lock, loss, out)
+	} else {
+		c.MarkLost(now, g.acquire, loss, out)
+	}
 }
 
 // lose ends the grant with a LostError and returns it. It returns nil if the grant had already ended.
-func (g *Grant) lose(loss core.Loss) *LostError {
+func (g *Grant) lose(now time.Duration, loss core.Loss) *LostError {
 	if g.cause() != nil {
 		return nil
 	}
@@ -308,7 +304,7 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 			err.Reason = LostDenied
 		}
 	}
-	g.end(err)
+	g.end(now, err)
 	if g.cause() != error(err) {
 		return nil
 	}
@@ -358,9 +354,9 @@ const ackGrace = 2 * time.Second
 
 var errLeaseEnded = errors.New("the lease has ended")
 
-// awaitAck waits for the channel to be closed. It fails once ctx ends or the remaining lease has passed, but
+// awaitAck waits for the channel to be closed. It fails once ctx ends or the session's clock reaches end, but
 // always waits at least ackGrace.
-func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) error {
+func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, end time.Duration) error {
 	grace := s.spareTimer.Swap(nil)
 	if grace == nil {
 		grace = time.NewTimer(ackGrace)
@@ -380,7 +376,7 @@ func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, lease tim
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(lease - ackGrace):
+	case <-time.After(end - s.clock()):
 		return errLeaseEnded
 	}
 }
@@ -406,7 +402,7 @@ func (g *Grant) release(ctx context.Context) error {
 	if g.fast != nil {
 		return g.awaitFastRelease()
 	}
-	if err := g.s.awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
+	if err := g.s.awaitAck(ctx, e.releaseDone, g.deadline()); err != nil {
 		return fmt.Errorf("%w: release of %q was not acknowledged; retrying in the background: %w",
 			ErrUnknown, g.name, err)
 	}
@@ -417,28 +413,26 @@ func (g *Grant) release(ctx context.Context) error {
 func (g *Grant) startRelease() {
 	e := g.endState()
 	e.releaseDone = make(chan struct{})
-	if g.Err() != nil {
+	if g.suspender != nil && g.Err() != nil {
 		g.markLost(core.LostDeadline) // in case it is suspended
 	}
-	g.end(ErrReleased)
-	cause := g.cause()
-	if cause != ErrReleased {
-		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
-		close(e.releaseDone)
-		return
-	}
-	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		g.releasing = true
-		if g.settled {
-			g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
+	g.s.step(func(c *core.Session, now core.Time, out *core.Output) { // one reading of the clock, a system call
+		if g.cause() != nil || g.suspender == nil && now >= g.deadline() {
+			g.markLostInStep(c, now, out, core.LostDeadline)
+			return
 		}
+		g.end(now, ErrReleased)
+		g.releasing = true
 		if g.fast != nil {
 			c.ReleaseFast(now, g.fast.lock, out)
 		} else {
 			c.Release(now, g.acquire, out)
 		}
 	})
-	if g.claim {
+	if cause := g.cause(); cause != ErrReleased {
+		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
+		close(e.releaseDone)
+	} else if g.claim {
 		g.warnIfOutlasted()
 	}
 }

@@ -262,7 +262,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.resume(now)
 	case core.ResultLost:
 		g.settled = true
-		if err := g.lose(r.Loss); err != nil {
+		if err := g.lose(now, r.Loss); err != nil {
 			s.log(slog.LevelWarn, "lock lost", slog.String("lock", g.name), g.logID(),
 				slog.String("reason", err.Reason.String()), slog.String("actor", err.Actor),
 				slog.String("comment", err.Comment), slog.String("cause", Reason(err)))
@@ -359,7 +359,7 @@ func (s *Session) Close(ctx context.Context) error {
 		s.loseInterruptedGroups(isInUse)
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
 	}
-	if s.awaitAck(ctx, returned, s.ttl) == nil {
+	if s.awaitAck(ctx, returned, s.clock()+s.ttl) == nil {
 		return s.close(ctx)
 	}
 	go func() {
@@ -373,16 +373,16 @@ func (s *Session) Close(ctx context.Context) error {
 func (s *Session) close(ctx context.Context) error {
 	s.loseInterruptedGroups(func(*Grant) bool { return false })
 	s.closeFast()
-	var lease time.Duration
+	var leaseEnd time.Duration
 	var wasOpen bool
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		lease, wasOpen = c.TTL(), s.err == nil
+		leaseEnd, wasOpen = now+c.TTL(), s.err == nil
 		if renewed, ok := c.Renewed(); ok {
-			lease -= now - renewed
+			leaseEnd = renewed + c.TTL()
 		}
 		c.Close(now, out)
 	})
-	err := s.awaitAck(ctx, s.done, lease)
+	err := s.awaitAck(ctx, s.done, leaseEnd)
 	if err != nil {
 		err = fmt.Errorf("%w: session close was not acknowledged; its locks will expire after the TTL: %w",
 			ErrUnknown, err)
