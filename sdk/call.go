@@ -44,20 +44,20 @@ func (c *clientState) call(ctx context.Context, request proto.Message) (*lockv1.
 	s.step(func(session *core.Session, now core.Time, out *core.Output) {
 		started = session.Call(now, call, request, out)
 	})
-	defer c.waits.monitor(func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return call.lastError()
-	}).stop()
-	select {
-	case <-call.done:
-		return call.reply, failureError(call.failure)
-	case <-s.done:
-		if s.failure == nil {
-			return nil, errClientClosed
+	check, healthy := s.timers.start(warningDelay), false
+	defer s.timers.stop(check)
+	for ctx.Err() == nil {
+		select {
+		case <-call.done:
+			return call.reply, failureError(call.failure)
+		case <-s.done:
+			return nil, cmp.Or(failureError(s.failure), errClientClosed)
+		case <-check.C:
+			s.mu.Lock()
+			healthy = c.waits.check(check, call.lastError(), healthy)
+			s.mu.Unlock()
+		case <-ctx.Done():
 		}
-		return nil, failureError(s.failure)
-	case <-ctx.Done():
 	}
 	s.step(func(session *core.Session, now core.Time, out *core.Output) {
 		err = cmp.Or(call.lastError(), s.outage()) // a call that has waited for a slot has no failure of its own

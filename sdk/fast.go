@@ -44,10 +44,7 @@ func (s *Session) acquireFast(ctx context.Context, name string, wait bool, set *
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.fast.lock = now, c.AcquireFast(now, req, out)
 	})
-	if wait {
-		defer s.c.waits.monitor(func() error { return s.outageCause(g, call) }).stop()
-	}
-	return g.await(ctx, call, set.onQueued)
+	return g.await(ctx, call, wait, set.onQueued)
 }
 
 // awaitFastRelease returns the result of a release that has started.

@@ -357,17 +357,10 @@ var errLeaseEnded = errors.New("the lease has ended")
 // awaitAck waits for the channel to be closed. It fails once ctx ends or the session's clock reaches end, but
 // always waits at least ackGrace.
 func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, end time.Duration) error {
-	grace := s.spareTimer.Swap(nil)
-	if grace == nil {
-		grace = time.NewTimer(ackGrace)
-	} else {
-		grace.Reset(ackGrace)
-	}
+	grace := s.timers.start(ackGrace)
+	defer s.timers.stop(grace)
 	select {
 	case <-acked:
-		if grace.Stop() {
-			s.spareTimer.Store(grace)
-		}
 		return nil
 	case <-grace.C:
 	}

@@ -294,10 +294,7 @@ func (s *Session) acquireStrict(
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
-	if req.Wait {
-		defer s.c.waits.monitor(func() error { return s.outageCause(g, call) }).stop()
-	}
-	return g.await(ctx, call, set.onQueued)
+	return g.await(ctx, call, req.Wait, set.onQueued)
 }
 
 // outageCause returns the fault that keeps an acquire from the lock's queue, or its wait from being renewed, or nil.
@@ -323,9 +320,15 @@ func (s *Session) outageCause(g *Grant, call *acquireCall) error {
 func (g *Grant) polls() bool { return g.claim || g.fast != nil }
 
 // await returns the result of the acquire, or cancels it when ctx ends.
-func (g *Grant) await(ctx context.Context, call *acquireCall, onQueued func(Queued)) (*Grant, error) {
+func (g *Grant) await(ctx context.Context, call *acquireCall, waits bool, onQueued func(Queued)) (*Grant, error) {
+	check, healthy := g.s.timers.start(warningDelay), false
+	defer g.s.timers.stop(check)
 	for {
 		select {
+		case <-check.C:
+			if waits {
+				healthy = g.s.c.waits.check(check, g.s.outageCause(g, call), healthy)
+			}
 		case <-call.ready:
 			if err := g.acquireError(call.failed); err != nil {
 				return nil, err

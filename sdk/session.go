@@ -63,9 +63,8 @@ type Session struct {
 	groups sync.Map
 	// denial is a copy of core.Session.Denial, which grants read with and without mu.
 	denial atomic.Pointer[lockv1.Failure]
-	// spareTimer is nil or a stopped timer for awaitAck, which saves three allocations per release.
-	spareTimer atomic.Pointer[time.Timer]
-	logs       callbackQueue
+	timers timerPool
+	logs   callbackQueue
 
 	mu        sync.Mutex
 	core      *core.Session

@@ -3,7 +3,6 @@ package mortise
 import (
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -38,35 +37,30 @@ func (w *waitLog) unavailable(cause error) {
 	}
 }
 
-// A waitMonitor warns periodically of what delays a call.
-type waitMonitor struct {
-	log     *waitLog
-	cause   func() error
-	first   *time.Timer
-	stopped atomic.Bool
-	healthy bool // at the previous check
-}
-
-// monitor calls cause periodically on another goroutine, and warns of its errors, until the result is stopped.
-func (w *waitLog) monitor(cause func() error) *waitMonitor {
-	m := &waitMonitor{log: w, cause: cause}
-	m.first = time.AfterFunc(warningDelay, m.check)
-	return m
-}
-
-func (m *waitMonitor) check() {
-	if err := m.cause(); !m.stopped.Load() {
-		if err != nil && !m.healthy { // a single check can coincide with a failover
-			m.log.unavailable(err)
-		}
-		m.healthy = err == nil
-		time.AfterFunc(monitorInterval, m.check)
+// check warns of cause, the fault that delays a call or nil, and sets the timer for the call's next check. healthy is
+// the result of the previous check, because a single check can coincide with a failover.
+func (w *waitLog) check(timer *time.Timer, cause error, healthy bool) bool {
+	if cause != nil && !healthy {
+		go w.unavailable(cause) // a logger that blocks must not delay the call
 	}
+	timer.Reset(monitorInterval)
+	return cause == nil
 }
 
-func (m *waitMonitor) stop() {
-	m.stopped.Store(true)
-	m.first.Stop()
+// timerPool has stopped timers. Nearly every call stops its timer, and a new timer costs three allocations.
+type timerPool struct{ sync.Pool }
+
+func (p *timerPool) start(d time.Duration) *time.Timer {
+	if t, ok := p.Get().(*time.Timer); ok {
+		t.Reset(d)
+		return t
+	}
+	return time.NewTimer(d)
+}
+
+func (p *timerPool) stop(t *time.Timer) {
+	t.Stop()
+	p.Put(t)
 }
 
 // nestedWait warns of an acquire that is compatible with the hold of its enclosing scope, but has to queue. The waiters
