@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/cespare/xxhash/v2"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // RuleError reports an invalid field.
@@ -38,7 +39,7 @@ func validateText(field, s string, limit int) error {
 			Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: fmt.Sprintf("%d bytes", len(s)),
 		}
 	}
-	if isPrintableASCII(s) {
+	if lockv1.IsPlainText(s) {
 		return nil
 	}
 	for i, r := range s {
@@ -50,17 +51,6 @@ func validateText(field, s string, limit int) error {
 		}
 	}
 	return nil
-}
-
-// isPrintableASCII spares most names the decoding of runes. Each request's name is validated at its gateway and again
-// at its leader.
-func isPrintableASCII(s string) bool {
-	for i := range len(s) {
-		if s[i] < ' ' || s[i] > '~' {
-			return false
-		}
-	}
-	return true
 }
 
 // HashName is the hash that decides which shard owns a name: xxhash64 with

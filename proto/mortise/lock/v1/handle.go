@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 )
 
 var errHandle = errors.New("malformed or truncated reservation handle")
@@ -56,6 +54,5 @@ func CheckNotHandle(name string) error {
 }
 
 func validName(name string) bool {
-	return name != "" && len(name) <= MaxNameBytes && utf8.ValidString(name) &&
-		!strings.ContainsFunc(name, unicode.IsControl)
+	return name != "" && len(name) <= MaxNameBytes && IsPlainText(name)
 }
