@@ -3,6 +3,7 @@ module github.com/mortise-lock/mortise/proto
 go 1.27.0
 
 require (
+	github.com/planetscale/vtprotobuf v0.6.2
 	golang.org/x/sys v0.51.0
 	golang.org/x/text v0.45.0
 	google.golang.org/grpc v1.86.0
@@ -10,6 +11,6 @@ require (
 )
 
 require (
-	golang.org/x/net v0.60.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260921155816-b14227669459 // indirect
+	golang.org/x/net v0.65.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261221170044-6871568f69e5 // indirect
 )

@@ -9,9 +9,11 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 )
 
@@ -124,7 +126,7 @@ func (st *stream) receive(d core.Dial) (err error) {
 	st.conn.Store(cn)
 	defer st.conn.Store(nil)
 	ctx := context.WithValue(pool.cluster.outgoing(st.ctx), tokenSourceKey{}, &st.token)
-	rpc, err := lockv1.NewLockServiceClient(cn.cc).Stream(ctx)
+	rpc, err := lockv1.NewLockServiceClient(cn.cc).Stream(ctx, grpc.ForceCodecV2(codec.Codec{}))
 	if err != nil {
 		return err
 	}

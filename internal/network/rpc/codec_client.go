@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -22,7 +23,7 @@ const decodedMessageBytes = 96
 
 // boundedCodec rejects a request that would take far more memory decoded than encoded. An empty nested message has two
 // bytes on the wire and about a hundred in memory, and gRPC decodes a request before any interceptor can reject it.
-type boundedCodec struct{ codec }
+type boundedCodec struct{ codec.Codec }
 
 func (boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	measured, ok := v.(*Measured)

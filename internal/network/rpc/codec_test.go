@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 )
 
 func decodeFromClient(b []byte, m proto.Message) error {
-	return boundedCodec{newCodec()}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(b)}, m)
+	return boundedCodec{}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(b)}, m)
 }
 
 func TestOnlyUnknownOptionsAreKept(t *testing.T) {
@@ -42,11 +43,11 @@ func TestClientCannotSendInvalidUTF8(t *testing.T) {
 
 // The sizes cover buffers below, within and above the pooled range.
 func TestFramesAgreeWithTheLibrary(t *testing.T) {
-	for _, size := range []int{0, 10, 5000, 2 * maxPooledBytes} {
+	for _, size := range []int{0, 10, 5000, 64 << 10} {
 		op := nodev1.NewAcquireOp()
 		op.Acquire.Name = strings.Repeat("n", size)
 		sent := &nodev1.ExchangeRequest{Requests: []*nodev1.Request{{Id: 1, Op: op}}}
-		data, err := newCodec().Marshal(frame(sent))
+		data, err := codec.Codec{}.Marshal(frame(sent))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -54,7 +55,7 @@ func TestFramesAgreeWithTheLibrary(t *testing.T) {
 		if err := proto.Unmarshal(data.Materialize(), byLibrary); err != nil || !proto.Equal(byLibrary, sent) {
 			t.Errorf("size %d: the library decoded another message: %v", size, err)
 		}
-		err = newCodec().Unmarshal(data, byCodec)
+		err = codec.Codec{}.Unmarshal(data, byCodec)
 		clear(data[0].ReadOnlyData()) // gRPC reuses the buffer
 		if err != nil || !proto.Equal(byCodec, sent) {
 			t.Errorf("size %d: the codec decoded another message: %v", size, err)

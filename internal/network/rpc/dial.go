@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/codec"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
@@ -105,7 +106,7 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 		grpc.WithInitialWindowSize(nodeStreamWindow), grpc.WithInitialConnWindowSize(nodeConnWindow),
 		grpc.WithWriteBufferSize(nodeWriteBuffer),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes), grpc.MaxCallSendMsgSize(MaxMessageBytes)),
-		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newCodec())),
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(codec.Codec{})),
 	)
 }
 

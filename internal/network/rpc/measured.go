@@ -1,8 +1,6 @@
 package rpc
 
 import (
-	"errors"
-
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 )
@@ -20,13 +18,9 @@ type Measured struct {
 func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*Measured)
 	if !ok {
-		return c.codec.Marshal(v)
+		return c.Codec.Marshal(v)
 	}
-	buffer, b := newBuffer(proto.Size(m.Message))
-	m.Report(len(b))
-	encoded, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b[:0], m.Message)
-	if err == nil && len(encoded) != len(b) {
-		err = errors.New("the message changed while it was encoded")
-	}
+	buffer, err := c.Codec.Marshal(m.Message)
+	m.Report(buffer.Len())
 	return buffer, err
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"io"
+
+	"github.com/mortise-lock/mortise/proto/codec"
 )
 
 // Stream is one end of a bidirectional call, over gRPC or a Pipe. Send and Recv may each be called by one goroutine at
@@ -46,7 +48,7 @@ func (p pipeEnd[In, Out]) Recv() (*In, error) {
 // Send passes a copy, because a sender may retain parts of a message and a receiver may modify them.
 func (p pipeEnd[In, Out]) Send(m *Out) error {
 	received := new(Out)
-	c := newCodec()
+	c := codec.Codec{}
 	data, err := c.Marshal(m)
 	defer data.Free()
 	if err == nil {

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/codec"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
@@ -28,7 +29,7 @@ func NewNodeServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 	return newServer(config, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(16 << 20), grpc.MaxConcurrentStreams(10_000),
 		grpc.InitialWindowSize(nodeStreamWindow), grpc.InitialConnWindowSize(nodeConnWindow),
-		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(newCodec()),
+		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(codec.Codec{}),
 	}, opts...)...)
 }
 
@@ -39,7 +40,7 @@ func NewGatewayServer(opts ...grpc.ServerOption) *grpc.Server {
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
 		grpc.InitialWindowSize(gatewayStreamWindow), grpc.InitialConnWindowSize(gatewayConnWindow),
 		grpc.WriteBufferSize(gatewayWriteBuffer),
-		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{newCodec()}),
+		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{}),
 	}, opts...)...)
 }
 

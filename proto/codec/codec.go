@@ -1,4 +1,6 @@
-package rpc
+// Package codec is the gRPC codec that the Go SDK and the servers share. It has the wire format of gRPC's protobuf
+// codec, but avoids reflection for the messages for which vtprotobuf has generated code.
+package codec
 
 import (
 	"google.golang.org/grpc/encoding"
@@ -6,36 +8,37 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// A frame is a message between a gateway and a node, for which vtprotobuf has generated a codec.
-type frame interface {
+type generated interface {
 	SizeVT() int
 	MarshalToSizedBufferVT([]byte) (int, error)
 	UnmarshalVT([]byte) error
 	Reset()
 }
 
-// codec is gRPC's protobuf codec, except that it encodes and decodes a frame without reflection.
-type codec struct{ encoding.CodecV2 }
+// Codec accepts invalid UTF-8, so a server must not decode a client's request with Codec alone.
+type Codec struct{}
 
-func newCodec() codec { return codec{encoding.GetCodecV2(grpcproto.Name)} }
+var reflective = encoding.GetCodecV2(grpcproto.Name)
 
 // Name is empty so that clients send the default content type.
-func (codec) Name() string { return "" }
+func (Codec) Name() string { return "" }
 
-func (c codec) Marshal(v any) (mem.BufferSlice, error) {
-	f, ok := v.(frame)
+// Marshal implements encoding.CodecV2.
+func (Codec) Marshal(v any) (mem.BufferSlice, error) {
+	f, ok := v.(generated)
 	if !ok {
-		return c.CodecV2.Marshal(v)
+		return reflective.Marshal(v)
 	}
 	buffer, b := newBuffer(f.SizeVT())
 	_, err := f.MarshalToSizedBufferVT(b)
 	return buffer, err
 }
 
-func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	f, ok := v.(frame)
+// Unmarshal implements encoding.CodecV2.
+func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
+	f, ok := v.(generated)
 	if !ok {
-		return c.CodecV2.Unmarshal(data, v)
+		return reflective.Unmarshal(data, v)
 	}
 	buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buf.Free()
