@@ -31,6 +31,8 @@ type system struct {
 	// start launches the servers and sets c.endpoints. It must wait for readiness only if dial is nil.
 	start func(ctx context.Context, c *cluster, o options) error
 	dial  loadgen.Dialer // nil selects Mortise's SDK
+	// leader returns the index of the leader's endpoint. Only a peer with several endpoints needs it.
+	leader func(ctx context.Context, endpoints []string) (int, error)
 }
 
 var systems = []*system{
@@ -50,10 +52,11 @@ type cluster struct {
 	servers   []*server
 
 	// Only for Mortise:
-	nodes []node           // in the order of servers
-	admin []string         // a gRPC endpoint of each Mortise cluster
-	redis string           // the address of the clients' fast backend, which is the last of the servers
-	hot   []shard.Selector // the names of a skewed load
+	nodes  []node           // in the order of servers
+	admin  []string         // a gRPC endpoint of each Mortise cluster
+	redis  string           // the address of the clients' fast backend, which is the last of the servers
+	hot    []shard.Selector // the names of a skewed load
+	paused bool             // the balancer is paused
 }
 
 type server struct {

@@ -19,6 +19,7 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -28,27 +29,33 @@ import (
 
 // options are the settings of a run.
 type options struct {
-	mortise, baseline, dataDir, results string
-	rounds, shards, targetPercent       int
-	duration, timeline, settle, idle    time.Duration
-	onlyMortise                         bool
-	cpuLimit                            float64
-	nodes                               int // of a setup; not a flag
+	mortise, dataDir, results        string
+	baselines                        []string
+	rounds, shards, targetPercent    int
+	duration, timeline, settle, idle time.Duration
+	onlyMortise                      bool
+	cpuLimit                         float64
+	nodes                            int // of a setup; not a flag
 }
 
 func main() {
 	log.SetFlags(log.Ltime)
 	var o options
 	flag.StringVar(&o.mortise, "mortise", "bin/mortise", "the Mortise `binary`")
-	flag.StringVar(&o.baseline, "baseline", "", "compare with this Mortise `binary` instead of the peers")
+	flag.Func("baseline", "compare with these comma-separated Mortise `binaries` instead of the peers;\n"+
+		"all ratios are to the first binary", func(list string) error {
+		o.baselines = strings.Split(list, ",")
+		return nil
+	})
 	flag.StringVar(&o.dataDir, "data-dir", "/var/tmp", "parent `directory` of the servers' data; avoid a tmpfs")
 	flag.StringVar(&o.results, "results", ".cache/bench", "`directory` that receives each row's JSON file and chart")
 	flag.IntVar(&o.rounds, "rounds", 0,
-		"rounds of the rows that have several (default 16; 3 in connections and nodes)")
+		"rounds of the rows that have several (default 16; 3 in connections and nodes;\n"+
+			"20 in the other closed loops with -baseline)")
 	flag.IntVar(&o.shards, "shards", 0, "shards of Mortise, in the rows that do not vary them (default: the server's)")
 	flag.DurationVar(&o.duration, "duration", 0,
 		"length of a sample under load (default 1s; 3s in latency, 5s in rate, skew and grow,\n"+
-			"10s in connections and nodes, 20s in target)")
+			"10s in connections and nodes, 20s in target; 4s in the other closed loops with -baseline)")
 	flag.IntVar(&o.targetPercent, "target-percent", 100, "omit the steps of target above this `percentage`")
 	flag.DurationVar(&o.timeline, "timeline", 150*time.Second, "time under load of each cluster in skew and grow")
 	flag.Float64Var(&o.cpuLimit, "cpu-limit", 0.11, "`cores` of each node in the rows of ROWS=scale")
@@ -123,14 +130,18 @@ func (o options) validate() error {
 	case o.cpuLimit < 0.01:
 		return errors.New("-cpu-limit must be at least 0.01")
 	}
+	for i, path := range o.baselines {
+		// The path of a further binary is the name of its build.
+		if path == "" || i > 0 && (path == baseline || path == control || slices.Contains(o.baselines[1:i], path)) {
+			return fmt.Errorf("-baseline: %q is empty, repeated or the name of a build; use another path", path)
+		}
+	}
 	return nil
 }
 
 // of returns the options for the servers and clients of a setup.
 func (o options) of(s setup) options {
-	if s.build != "" {
-		o.mortise = cmp.Or(o.baseline, o.mortise)
-	}
+	o.mortise = o.binary(s.build)
 	o.shards, o.nodes = cmp.Or(s.shards, o.shards), s.nodes
 	return o
 }

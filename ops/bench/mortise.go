@@ -79,8 +79,16 @@ func startUnbalanced(ctx context.Context, c *cluster, o options) error {
 	if err := startMortise(ctx, c, o); err != nil {
 		return err
 	}
+	return c.pauseBalancer(ctx, o)
+}
+
+func (c *cluster) pauseBalancer(ctx context.Context, o options) error {
+	if c.paused {
+		return nil
+	}
 	_, err := output(exec.CommandContext(ctx, o.mortise, "shard", "balance", "pause", "--reason", "benchmark", "--yes",
 		"--endpoints", c.admin[0]))
+	c.paused = err == nil
 	return err
 }
 

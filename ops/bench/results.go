@@ -78,6 +78,8 @@ type sample struct {
 	Saturated bool `json:"saturated,omitempty"`
 }
 
+func (s sample) totalCPUPerPair() float64 { return s.CPUPerPair + s.ClientCPUPerPair }
+
 func round(v float64) float64 { return math.Round(v*100) / 100 }
 
 func newSample(t trial, r loadgen.Result, before, after resourceUsage) sample {
@@ -127,6 +129,7 @@ var (
 	cpuPerCall       = metric{"server CPU per call, µs", func(s sample) float64 { return s.CPUPerPair / 2 }}
 	clientCPUPerCall = metric{"client CPU per call, µs", func(s sample) float64 { return s.ClientCPUPerPair / 2 }}
 	clientCPUPerPair = metric{"client CPU per pair, µs", func(s sample) float64 { return s.ClientCPUPerPair }}
+	totalCPUPerPair  = metric{"total CPU per pair, µs", sample.totalCPUPerPair}
 	serverCores      = metric{"server CPU, cores", func(s sample) float64 { return s.ServerCores }}
 	memoryPerClient  = metric{"server memory per idle client, KB", func(s sample) float64 { return s.ClientKB }}
 

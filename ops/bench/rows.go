@@ -27,10 +27,11 @@ const (
 // A setup is servers, clients and held locks. Trials with equal setups share them.
 type setup struct {
 	system         *system
-	build          string // baseline, control, or empty for the build under test and for the peers
+	build          string // baseline, control, a path, or empty for the build under test and for the peers
 	shards         int    // overrides the option
 	nodes          int    // if not 0, this many nodes run under the CPU limit, and each serves equally many clients
 	clients, locks int
+	route          route
 	// If client is not empty, that client of the language's load program replaces the Go clients.
 	language language
 	client   string
@@ -70,6 +71,7 @@ type row struct {
 }
 
 var rows = []row{
+	closedLoop("workers-1024", "1,024 workers, distinct names", 8, 1024, privateNames, withOneShard...),
 	closedLoop("workers-256", "256 workers, distinct names", 8, 256, privateNames, withOneShard...),
 	closedLoop("workers-64", "64 workers, distinct names", 8, 64, privateNames, withOneShard...),
 	closedLoop("workers-1", "one worker", 1, 1, privateNames, withOneShard...),
@@ -155,7 +157,7 @@ var (
 
 func closedLoop(name, title string, clients, workers, names int, systems ...*system) row {
 	return row{
-		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair, clientCPU, memory},
+		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair, clientCPUPerPair, memory},
 		trials: sweep(systems, []int{0}, func(t *trial) {
 			t.clients, t.load = clients, loadgen.Load{Workers: workers, Names: names}
 		}),
@@ -232,20 +234,22 @@ func (r row) limited() bool { return r.trials[0].nodes > 0 }
 
 // plan returns the trials of one round, and the number of rounds.
 func (r row) plan(o options) (trials []trial, rounds int) {
-	rounds = cmp.Or(o.rounds, r.rounds, defaultRounds)
+	usualRounds, usualSlice := defaultRounds, defaultSlice
+	if r.simultaneous(o) {
+		usualRounds, usualSlice = simultaneousRounds, simultaneousSlice
+	}
+	rounds = cmp.Or(o.rounds, r.rounds, usualRounds)
 	if r.rounds == 1 {
 		rounds = 1
 	}
-	// With new clusters in every round, the intervals already include the differences that a control would show.
-	addControl := rounds > 1 && !r.alone && !r.ofSDKs()
-	for _, t := range withBuilds(r.trials, o.baseline != "", addControl) {
+	for _, t := range r.withBuilds(o, rounds) {
 		if o.onlyMortise && !t.system.isMortise() {
 			continue
 		}
 		if r.name == "target" && t.x > o.targetPercent {
 			continue
 		}
-		t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice)
+		t.load.Duration = cmp.Or(o.duration, t.load.Duration, usualSlice)
 		if t.idle() {
 			t.load.Duration = o.idle
 		}

@@ -38,6 +38,10 @@ type runner struct {
 	clientKB float64
 }
 
+func newRunner(o options) *runner {
+	return &runner{options: o, clusters: map[setup]*cluster{}, drivers: map[setup]driver{}}
+}
+
 // errLost fails a row whose result is nevertheless complete.
 var errLost = errors.New("locks were lost")
 
@@ -46,10 +50,10 @@ const jvmWarmUp = 24 * time.Second
 
 // run measures, saves and prints the selected rows. A row that fails does not prevent the others.
 func run(ctx context.Context, o options, selected []row) error {
-	if o.baseline != "" || o.onlyMortise { // out of reach of `make bench-docs`
+	if len(o.baselines) > 0 || o.onlyMortise { // out of reach of `make bench-docs`
 		o.results = filepath.Join(o.results, "baseline")
 	}
-	r := &runner{options: o, clusters: map[setup]*cluster{}, drivers: map[setup]driver{}}
+	r := newRunner(o)
 	defer r.stop(nil)
 	start, measured := time.Now(), results{}
 	var failures []error
@@ -94,6 +98,10 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 			return res, err
 		}
 	}
+	if row.simultaneous(r.options) {
+		err := measureSimultaneously(ctx, r.options, row, trials, &res)
+		return res, err
+	}
 	if row.alone {
 		defer r.stop(nil)
 	}
@@ -116,17 +124,23 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 			if err = cmp.Or(ctx.Err(), err); err != nil {
 				return res, fmt.Errorf("%s: %w", t.key().label(), err)
 			}
-			if p, ok := r.drivers[t.setup].(*program); ok {
-				res.Libraries[t.client] = p.library
-			}
-			log.Printf("  round %d of %d: %s", i+1, rounds, row.progress(s))
-			res.Samples, saturated[t.setup] = append(res.Samples, s), s.Saturated
+			r.record(row, i, t, s, &res)
+			saturated[t.setup] = s.Saturated
 			if row.limited() && (s.Lost > 0 || s.Held < t.locks) {
 				lost = errLost
 			}
 		}
 	}
 	return res, lost
+}
+
+// record adds a trial's sample to a result. Rounds count from 0.
+func (r *runner) record(row row, round int, t trial, s sample, res *result) {
+	if p, ok := r.drivers[t.setup].(*program); ok {
+		res.Libraries[t.client] = p.library
+	}
+	log.Printf("  round %d of %d: %s", round+1, res.Rounds, row.progress(s))
+	res.Samples = append(res.Samples, s)
 }
 
 // describe returns a result without samples. It fails if the machine cannot run the row.
@@ -165,6 +179,11 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	if err := r.prepare(ctx, t); err != nil {
 		return sample{}, err
 	}
+	return r.takeSample(ctx, t)
+}
+
+// takeSample measures a trial that has been prepared.
+func (r *runner) takeSample(ctx context.Context, t trial) (sample, error) {
 	c := r.clusters[t.servers()]
 	if t.join > 0 {
 		log.Printf("  starting %d more nodes", t.join)
@@ -234,6 +253,9 @@ func (r *runner) apply(ctx context.Context, name string, s setup, load loadgen.L
 // prepare starts the trial's cluster and clients unless they are running, and warms up new clients.
 func (r *runner) prepare(ctx context.Context, t trial) error {
 	if r.drivers[t.setup] != nil {
+		if t.route != toAny && t.system.isMortise() { // an election may have moved a leader
+			return r.clusters[t.servers()].gatherLeaders(ctx, r.of(t.setup))
+		}
 		return nil
 	}
 	warmUp := t.load
@@ -257,10 +279,14 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 			warmUp.Duration = jvmWarmUp
 		}
 	}
-	if t.client != "" {
-		return r.prepareProgram(ctx, t.setup)
-	}
 	c := r.clusters[t.servers()]
+	endpoints, err := c.endpointsFor(ctx, t.setup, r.of(t.setup))
+	if err != nil {
+		return err
+	}
+	if t.client != "" {
+		return r.prepareProgram(ctx, t.setup, endpoints)
+	}
 	if t.skewed {
 		l, err := readLayout(ctx, c.admin[0])
 		if err != nil {
@@ -275,7 +301,7 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 	if err != nil {
 		return err
 	}
-	fleet, err := loadgen.Start(t.fleetConfig(c), func() *exec.Cmd { return r.loadProcess(t.setup) })
+	fleet, err := loadgen.Start(t.fleetConfig(endpoints, c.redis), func() *exec.Cmd { return r.loadProcess(t.setup) })
 	if err != nil {
 		return err
 	}
@@ -307,11 +333,11 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 }
 
 // fleetConfig describes the trial's Go clients.
-func (t trial) fleetConfig(c *cluster) loadgen.Config {
+func (t trial) fleetConfig(endpoints []string, redis string) loadgen.Config {
 	cfg := loadgen.FleetConfig()
-	cfg.Endpoints, cfg.Redis, cfg.Clients, cfg.Locks = c.endpoints, c.redis, t.clients, t.locks
+	cfg.Endpoints, cfg.Redis, cfg.Clients, cfg.Locks = endpoints, redis, t.clients, t.locks
 	cfg.HTTP = t.system == mortiseHTTP
-	cfg.Pinned = t.nodes > 0 || cfg.HTTP
+	cfg.Pinned = t.nodes > 0 || cfg.HTTP || t.route != toAny
 	cfg.Processes, cfg.MaxPending = max(1+t.clients/1000, t.locks/250_000), 4096
 	if t.locks > 200_000 { // the fill and the samples take minutes
 		cfg.Progress = os.Stderr

@@ -81,13 +81,15 @@ func sdkRow(l language, clients ...string) row {
 func (r row) ofSDKs() bool { return r.trials[0].client != "" }
 
 // prepareProgram starts the load program of a setup, and warms it up with both loads.
-func (r *runner) prepareProgram(ctx context.Context, s setup) error {
+func (r *runner) prepareProgram(ctx context.Context, s setup, endpoints []string) error {
 	dir, err := s.language.cacheDir()
 	if err != nil {
 		return err
 	}
-	endpoints := strings.Join(r.clusters[s.servers()].endpoints, ",")
-	p, err := startProgram(exec.CommandContext(ctx, s.language.script(), dir, s.client, endpoints))
+	if s.route == toAllInTurn { // a program has one client
+		endpoints = endpoints[:1]
+	}
+	p, err := startProgram(exec.CommandContext(ctx, s.language.script(), dir, s.client, strings.Join(endpoints, ",")))
 	if err != nil {
 		return err
 	}

@@ -6,32 +6,6 @@ import (
 	"slices"
 )
 
-// The builds of Mortise in a row, besides the one under test.
-const (
-	baseline = "baseline" // the binary of -baseline
-	control  = "control"  // a second copy of the baseline or, without one, of the build under test
-)
-
-// withBuilds adds the trials of the baseline and the control. A comparison of builds omits the peers.
-func withBuilds(trials []trial, addBaseline, addControl bool) []trial {
-	all := slices.Clone(trials)
-	if addBaseline {
-		all = slices.DeleteFunc(all, func(t trial) bool { return !t.system.isMortise() && t.system != floor })
-	}
-	for i, t := range trials {
-		t.build = baseline
-		// An older binary ignores loadgen.Config.Redis, and would measure the embedded backend again.
-		if addBaseline && t.system.isMortise() && t.system != directRedis {
-			all = append(all, t)
-		}
-		t.build = control
-		if addControl && i == 0 {
-			all = append(all, t)
-		}
-	}
-	return all
-}
-
 // schedule returns the trials of each round. Several rounds have a random order each, so that neither a periodic
 // disturbance nor the background work of a predecessor always affects the same trial. A single round keeps its order,
 // because it is a sweep or a timeline.

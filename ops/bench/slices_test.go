@@ -5,7 +5,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 )
@@ -65,31 +64,6 @@ func TestIntervalCoversTheTrueRatio(t *testing.T) {
 	}
 	if covered < 368 || covered > 392 {
 		t.Errorf("%d of %d intervals cover the true ratio, want about 95%%", covered, experiments)
-	}
-}
-
-func TestComparisonOfBuilds(t *testing.T) {
-	r, o := rowNamed(t, "workers-64"), options{mortise: "new", baseline: "old"}
-	trials, rounds := r.plan(o)
-	res := result{Rounds: rounds}
-	for _, order := range schedule(trials, rounds, rand.New(rand.NewPCG(1, 1))) {
-		for _, trial := range order {
-			rate := map[string]float64{"new": 1200, "old": 1000}[o.of(trial.setup).mortise]
-			if trial.system == floor {
-				rate = 4800
-			}
-			res.Samples = append(res.Samples, sample{key: trial.key(), PerSecond: rate})
-		}
-	}
-	table := padding.ReplaceAllString(r.ratios(res), "$1$2")
-	for _, want := range []string{
-		"| Mortise ÷ Mortise baseline | 1.20 (1.20 to 1.20) |",
-		"| Mortise control ÷ Mortise baseline | 1.00 (1.00 to 1.00) |",
-		"| Mortise ÷ floor | 0.25 (0.25 to 0.25) |",
-	} {
-		if !strings.Contains(table, want) || strings.Contains(table, etcd.name) {
-			t.Errorf("got%swant the line %s, and no peer", table, want)
-		}
 	}
 }
 

@@ -9,12 +9,14 @@ type measurement struct {
 }
 
 var measurements = []measurement{
+	{"pairs/s, 1,024 workers", "workers-1024", throughput},
 	{"pairs/s, 256 workers", "workers-256", throughput},
 	{"pairs/s, 64 workers", "workers-64", throughput},
 	{"pairs/s, one worker", "workers-1", throughput},
 	{"pairs/s, 50 waiters for one lock", "handover", throughput},
 	{"acquire p50, one worker, ms", "workers-1", p50},
 	{"acquire p99, 256 workers, ms", "workers-256", p99},
+	{"server CPU per pair, 1,024 workers, µs", "workers-1024", cpuPerPair},
 	{"server CPU per pair, 256 workers, µs", "workers-256", cpuPerPair},
 	{"memory per server, 256 workers, MB", "workers-256", memory},
 }

@@ -41,15 +41,18 @@ func (s series) String() string {
 }
 
 // ratio formats the ratio of each round as a mean with its confidence interval.
-func (s series) ratio() string {
+func (s series) ratio() string { return s.ratioWith(2) }
+
+// ratioWith is like ratio, with the given number of decimals.
+func (s series) ratioWith(decimals int) string {
 	switch len(s) {
 	case 0:
 		return ""
 	case 1:
-		return fmt.Sprintf("%.2f", s[0])
+		return fmt.Sprintf("%.*f", decimals, s[0])
 	}
 	mean, low, high := s.interval()
-	return fmt.Sprintf("%.2f (%.2f to %.2f)", mean, low, high)
+	return fmt.Sprintf("%.*f (%.*f to %.*f)", decimals, mean, decimals, low, decimals, high)
 }
 
 // markdown formats a table whose first line is the header. Columns are padded, so that it is legible in a terminal.
@@ -138,7 +141,36 @@ func (r row) report(res result) string {
 	if r.name == "target" {
 		return targetVerdict(res) + "\n" + r.table(res)
 	}
+	if slices.ContainsFunc(res.Samples, func(s sample) bool { return s.Build == baseline }) {
+		return r.table(res) + r.buildRatios(res)
+	}
 	return r.table(res) + r.ratios(res)
+}
+
+// buildRatios compares each build with the baseline, round by round.
+func (r row) buildRatios(res result) string {
+	if res.Rounds < 2 {
+		return ""
+	}
+	metrics := []metric{cpuPerPair, clientCPUPerPair, totalCPUPerPair, throughput, p50, p99}
+	header := []string{"÷ baseline, with the 95% interval"}
+	for _, m := range metrics {
+		header = append(header, m.label)
+	}
+	lines, keys := [][]string{header}, res.keys()
+	for _, k := range keys {
+		base := k
+		base.Build = baseline
+		if k == base || !slices.Contains(keys, base) {
+			continue
+		}
+		line := []string{r.describe(k)}
+		for _, m := range metrics {
+			line = append(line, res.series(k, m).over(res.series(base, m)).ratioWith(3))
+		}
+		lines = append(lines, line)
+	}
+	return "\n" + markdown(lines)
 }
 
 // ratios compares the trials of a row that has several rounds, round by round.
@@ -154,13 +186,7 @@ func (r row) ratios(res result) string {
 	lines, keys := [][]string{header}, res.keys()
 	for _, k := range keys[1:] {
 		a, b := k, keys[0]
-		tested, base := key{System: k.System, X: k.X}, key{System: k.System, Build: baseline, X: k.X}
-		switch {
-		case k.Build == control && slices.Contains(keys, base):
-			b = base
-		case k.Build == baseline:
-			a, b = tested, k
-		case k.Build == "" && r.variable == "":
+		if k.Build == "" && r.variable == "" {
 			a, b = b, a
 		}
 		line := []string{r.describe(a) + " ÷ " + r.describe(b)}
