@@ -73,6 +73,18 @@ func TestSummaries(t *testing.T) {
 	}
 }
 
+func TestFastTableHasBothGateways(t *testing.T) {
+	withP50 := func(ms float64) result {
+		return result{Samples: []sample{{key: key{System: mortise.name}, PerSecond: 1000, P50: ms, P99: 2 * ms}}}
+	}
+	all := results{"fast-64": withP50(9), "fast-1": withP50(0.4), "fast-1-leader": withP50(0.25)}
+	table := padding.ReplaceAllString(fastTable(all), "$1$2")
+	want := "| Mortise | 1,000 | 0.40 | 0.80 |\n| Mortise, at the leader | | 0.25 | 0.50 |\n"
+	if !strings.HasSuffix(table, want) {
+		t.Errorf("got\n%swant the lines\n%s", table, want)
+	}
+}
+
 func TestSaturation(t *testing.T) {
 	open := trial{setup: setup{system: etcd}, load: loadgen.Load{Rate: 1000}}
 	for _, c := range []struct {

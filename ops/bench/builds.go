@@ -112,7 +112,8 @@ func measureSimultaneously(ctx context.Context, o options, row row, trials []tri
 	return nil
 }
 
-// eachBuild calls fn concurrently with each build's runner and copy of t. The calls start in the random order of the map.
+// eachBuild calls fn concurrently with each build's runner and copy of t. The order of the map varies, so no build
+// always starts first.
 func eachBuild(runners map[string]*runner, t trial, fn func(*runner, trial) error) error {
 	results := make(chan error)
 	for build, r := range runners {

@@ -31,8 +31,8 @@ type system struct {
 	// start launches the servers and sets c.endpoints. It must wait for readiness only if dial is nil.
 	start func(ctx context.Context, c *cluster, o options) error
 	dial  loadgen.Dialer // nil selects Mortise's SDK
-	// leader returns the index of the leader's endpoint. Only a peer with several endpoints needs it.
-	leader func(ctx context.Context, endpoints []string) (int, error)
+	// leads reports whether a server is the leader. Only a peer with several endpoints needs it.
+	leads func(ctx context.Context, endpoint string) (bool, error)
 }
 
 var systems = []*system{

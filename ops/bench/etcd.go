@@ -15,7 +15,9 @@ import (
 	"go.uber.org/zap"
 )
 
-var etcd = &system{name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd}
+var etcd = &system{
+	name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd, leads: etcdLeads,
+}
 
 func startEtcd(_ context.Context, c *cluster, _ options) error {
 	addrs, err := loopback.Addrs(2 * members)
@@ -38,6 +40,18 @@ func startEtcd(_ context.Context, c *cluster, _ options) error {
 		}
 	}
 	return nil
+}
+
+func etcdLeads(ctx context.Context, endpoint string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	client, err := clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+	if err != nil {
+		return false, err
+	}
+	defer client.Close()
+	status, err := client.Status(ctx, endpoint)
+	return err == nil && status.Leader == status.Header.MemberId, err
 }
 
 // etcdClient replaces an expired session, as Mortise's SDK does.

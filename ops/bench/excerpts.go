@@ -1,6 +1,9 @@
 package main
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // cell formats the median of a trial, or nothing if it has no sample.
 func (r result) cell(k key, m metric) string {
@@ -51,6 +54,10 @@ func fastTable(all results) string {
 			rate := many.series(k, throughput).String()
 			lines = append(lines, []string{k.label(), rate, one.cell(k, p50), one.cell(k, p99)})
 		}
+	}
+	if atLeader, k := all["fast-1-leader"], (key{System: mortise.name}); len(atLeader.Samples) > 0 {
+		line := []string{k.label() + ", at the leader", "", atLeader.cell(k, p50), atLeader.cell(k, p99)}
+		lines = slices.Insert(lines, 2, line) // below Mortise's other line
 	}
 	return markdown(lines)
 }

@@ -96,9 +96,10 @@ func main() {
 func usage() {
 	fmt.Fprint(os.Stderr, `Usage: make bench [ROWS=NAME,...] [ARGS='FLAGS']
 
-Starts Mortise and its peers on this machine and measures them in turns. Progress goes to
-standard error and tables to standard output. Ctrl-C stops all servers and keeps the finished
-rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
+Starts Mortise and its peers on this machine and measures them in turns. With -baseline, it
+measures builds of Mortise instead, and runs their closed loops at the same time. Progress
+goes to standard error and tables to standard output. Ctrl-C stops all servers and keeps the
+finished rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
 
 Rows with * run only if they are named, or with ROWS=all, which omits only the http rows.
 target needs several GB of memory, and the row of an SDK needs its language's tools.
@@ -111,7 +112,7 @@ Rows:
 		if r.optional {
 			r.name += " *"
 		}
-		fmt.Fprintf(os.Stderr, "  %-12s %s\n", r.name, r.title)
+		fmt.Fprintf(os.Stderr, "  %-16s %s\n", r.name, r.title)
 	}
 	fmt.Fprintln(os.Stderr, "\nFlags:")
 	flag.PrintDefaults()

@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os/exec"
 	"slices"
+	"time"
 )
 
 // A route determines the servers to which the clients of a setup connect.
@@ -14,22 +16,19 @@ type route int
 const (
 	toAny       route = iota // Mortise's clients choose at random, and those of the peers use the servers in turn
 	toAllInTurn              // the first client connects to the leader, and the others to the following servers
-	toLeader
-	toFollower
+	toLeader                 // in Mortise, to the gateway of the node that leads all lock shards
+	toFollower               // in Mortise, to the gateway of a node that leads no lock shard
 )
 
-// endpointsFor returns the endpoints of a route. With any route but toAny, Mortise's first node then leads all shards.
+// leaderTimeout bounds the wait for a peer's server to report whether it leads.
+const leaderTimeout = 10 * time.Second
+
+// endpointsFor returns the endpoints of a route. A system with one endpoint has no choice of routes.
 func (c *cluster) endpointsFor(ctx context.Context, s setup, o options) ([]string, error) {
 	if s.route == toAny || len(c.endpoints) == 1 {
 		return c.endpoints, nil
 	}
-	var leader int
-	var err error
-	if s.system.isMortise() {
-		err = c.gatherLeaders(ctx, o)
-	} else {
-		leader, err = s.system.leader(ctx, c.endpoints)
-	}
+	leader, err := c.leader(ctx, s.system, o)
 	if err != nil {
 		return nil, fmt.Errorf("locating the leader: %w", err)
 	}
@@ -41,6 +40,20 @@ func (c *cluster) endpointsFor(ctx context.Context, s setup, o options) ([]strin
 		return inTurn[1:2], nil
 	}
 	return inTurn, nil
+}
+
+// leader returns the index of the leader's endpoint.
+func (c *cluster) leader(ctx context.Context, s *system, o options) (int, error) {
+	if s.isMortise() {
+		return 0, c.gatherLeaders(ctx, o)
+	}
+	for i, endpoint := range c.endpoints {
+		leads, err := s.leads(ctx, endpoint)
+		if leads || err != nil {
+			return i, err
+		}
+	}
+	return 0, errors.New("no server leads")
 }
 
 // gatherLeaders makes the first node the leader of all lock shards, as one node normally is. It pauses the balancer,

@@ -74,7 +74,9 @@ var rows = []row{
 	closedLoop("workers-1024", "1,024 workers, distinct names", 8, 1024, privateNames, withOneShard...),
 	closedLoop("workers-256", "256 workers, distinct names", 8, 256, privateNames, withOneShard...),
 	closedLoop("workers-64", "64 workers, distinct names", 8, 64, privateNames, withOneShard...),
-	closedLoop("workers-1", "one worker", 1, 1, privateNames, withOneShard...),
+	closedLoop("workers-1", "one worker at a follower", 1, 1, privateNames, withOneShard...).routed(toFollower),
+	closedLoop("workers-1-leader", "one worker at the leader", 1, 1, privateNames,
+		mortise, etcd, floor, zooKeeper, oneShard).routed(toLeader),
 	{
 		name: "latency", title: "latency against offered load", variable: "offered pairs/s", rounds: 1,
 		columns: []metric{p50, p99}, panels: []metric{p50, p99},
@@ -99,11 +101,13 @@ var rows = []row{
 		trials:  connectionTrials(loadgen.Load{Rate: 1000, Duration: 5 * time.Second}),
 		columns: rateColumns,
 	},
-	fastRow("fast-64", "fast tier, 64 workers", 2, 64),
-	fastRow("fast-1", "fast tier, one worker", 1, 1),
+	fastRow("fast-64", "fast tier, 64 workers", 2, 64, mortise, directRedis, redisServer),
+	fastRow("fast-1", "fast tier, one worker at a follower", 1, 1,
+		mortise, directRedis, redisServer).routed(toFollower),
+	fastRow("fast-1-leader", "fast tier, one worker at the leader", 1, 1, mortise).routed(toLeader),
 	httpRow("http-256", "HTTP/JSON, 256 workers", 8, 256),
 	httpRow("http-64", "HTTP/JSON, 64 workers", 8, 64),
-	httpRow("http-1", "HTTP/JSON, one worker", 1, 1),
+	httpRow("http-1", "HTTP/JSON, one worker at a follower", 1, 1).routed(toFollower),
 	{
 		name: "shards", title: "throughput against shards", variable: "shards",
 		columns: []metric{throughput, p50, p99, cpuPerPair}, panels: []metric{throughput, cpuPerPair},
@@ -164,9 +168,17 @@ func closedLoop(name, title string, clients, workers, names int, systems ...*sys
 	}
 }
 
+// routed sets the route of all trials, and returns the row.
+func (r row) routed(to route) row {
+	for i := range r.trials {
+		r.trials[i].route = to
+	}
+	return r
+}
+
 // fastRow has many names, because a single worker would exceed the quota of a few.
-func fastRow(name, title string, clients, workers int) row {
-	r := closedLoop(name, title, clients, workers, 1000, mortise, directRedis, redisServer)
+func fastRow(name, title string, clients, workers int, systems ...*system) row {
+	r := closedLoop(name, title, clients, workers, 1000, systems...)
 	for i := range r.trials {
 		r.trials[i].load.Tier = sdk.Fast
 	}

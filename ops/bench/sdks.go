@@ -63,7 +63,8 @@ var clientSystems = map[string]*system{
 	"mortise": mortiseHTTP, "mortise-asyncio": mortiseHTTP, "etcd": etcd, "zookeeper": zooKeeper,
 }
 
-// sdkRow compares the given clients of a language's load program.
+// sdkRow compares the given clients of a language's load program. A program has one client, whose random choice of a
+// server would affect all its samples, so the route is fixed.
 func sdkRow(l language, clients ...string) row {
 	r := row{
 		name: l.id(), title: l.name + " clients", variable: "workers", optional: true,
@@ -71,7 +72,7 @@ func sdkRow(l language, clients ...string) row {
 	}
 	for _, client := range clients {
 		r.trials = append(r.trials, sweep([]*system{clientSystems[client]}, []int{1, sdkWorkers}, func(t *trial) {
-			t.language, t.client, t.load.Workers = l, client, t.x
+			t.language, t.client, t.load.Workers, t.route = l, client, t.x, toFollower
 		})...)
 	}
 	return r
@@ -85,9 +86,6 @@ func (r *runner) prepareProgram(ctx context.Context, s setup, endpoints []string
 	dir, err := s.language.cacheDir()
 	if err != nil {
 		return err
-	}
-	if s.route == toAllInTurn { // a program has one client
-		endpoints = endpoints[:1]
 	}
 	p, err := startProgram(exec.CommandContext(ctx, s.language.script(), dir, s.client, strings.Join(endpoints, ",")))
 	if err != nil {

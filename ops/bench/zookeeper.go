@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/go-zookeeper/zk"
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
@@ -21,7 +22,7 @@ var (
 	// zooKeeperJar is a class path. The manifest of Debian's jar names its dependencies.
 	zooKeeperJar = cmp.Or(os.Getenv("ZOOKEEPER_JAR"), "/usr/share/java/zookeeper.jar")
 	zooKeeper    = &system{
-		name: "ZooKeeper", start: startZooKeeper, dial: dialZooKeeper,
+		name: "ZooKeeper", start: startZooKeeper, dial: dialZooKeeper, leads: zooKeeperLeads,
 		version: versionFrom("java", "-cp", zooKeeperJar, "org.apache.zookeeper.Version"),
 	}
 )
@@ -58,6 +59,19 @@ func startZooKeeper(_ context.Context, c *cluster, _ options) error {
 func port(address string) string {
 	_, port, _ := net.SplitHostPort(address)
 	return port
+}
+
+// zooKeeperLeads sends srvr, the only four-letter command that a server accepts by default.
+func zooKeeperLeads(_ context.Context, endpoint string) (bool, error) {
+	conn, err := net.DialTimeout("tcp", endpoint, leaderTimeout)
+	if err != nil {
+		return false, err
+	}
+	defer conn.Close()
+	deadlineErr := conn.SetDeadline(time.Now().Add(leaderTimeout))
+	_, writeErr := io.WriteString(conn, "srvr")
+	reply, readErr := io.ReadAll(conn)
+	return strings.Contains(string(reply), "Mode: leader"), cmp.Or(deadlineErr, writeErr, readErr)
 }
 
 // zooKeeperClient ignores contexts, which the library does not support. Its calls fail when the connection does.
