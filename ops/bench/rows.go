@@ -27,10 +27,11 @@ const (
 // A setup is servers, clients and held locks. Trials with equal setups share them.
 type setup struct {
 	system         *system
-	build          string // baseline, control, or empty for the build under test and for the peers
+	build          string // baseline, control, a path, or empty for the build under test and for the peers
 	shards         int    // overrides the option
 	nodes          int    // if not 0, this many nodes run under the CPU limit, and each serves equally many clients
 	clients, locks int
+	route          route
 	// If client is not empty, that client of the language's load program replaces the Go clients.
 	language language
 	client   string
@@ -70,9 +71,12 @@ type row struct {
 }
 
 var rows = []row{
+	closedLoop("workers-1024", "1,024 workers, distinct names", 8, 1024, privateNames, withOneShard...),
 	closedLoop("workers-256", "256 workers, distinct names", 8, 256, privateNames, withOneShard...),
 	closedLoop("workers-64", "64 workers, distinct names", 8, 64, privateNames, withOneShard...),
-	closedLoop("workers-1", "one worker", 1, 1, privateNames, withOneShard...),
+	closedLoop("workers-1", "one worker at a follower", 1, 1, privateNames, withOneShard...).routed(toFollower),
+	closedLoop("workers-1-leader", "one worker at the leader", 1, 1, privateNames,
+		mortise, etcd, floor, zooKeeper, oneShard).routed(toLeader),
 	{
 		name: "latency", title: "latency against offered load", variable: "offered pairs/s", rounds: 1,
 		columns: []metric{p50, p99}, panels: []metric{p50, p99},
@@ -97,11 +101,13 @@ var rows = []row{
 		trials:  connectionTrials(loadgen.Load{Rate: 1000, Duration: 5 * time.Second}),
 		columns: rateColumns,
 	},
-	fastRow("fast-64", "fast tier, 64 workers", 2, 64),
-	fastRow("fast-1", "fast tier, one worker", 1, 1),
+	fastRow("fast-64", "fast tier, 64 workers", 2, 64, mortise, directRedis, redisServer),
+	fastRow("fast-1", "fast tier, one worker at a follower", 1, 1,
+		mortise, directRedis, redisServer).routed(toFollower),
+	fastRow("fast-1-leader", "fast tier, one worker at the leader", 1, 1, mortise).routed(toLeader),
 	httpRow("http-256", "HTTP/JSON, 256 workers", 8, 256),
 	httpRow("http-64", "HTTP/JSON, 64 workers", 8, 64),
-	httpRow("http-1", "HTTP/JSON, one worker", 1, 1),
+	httpRow("http-1", "HTTP/JSON, one worker at a follower", 1, 1).routed(toFollower),
 	{
 		name: "shards", title: "throughput against shards", variable: "shards",
 		columns: []metric{throughput, p50, p99, cpuPerPair}, panels: []metric{throughput, cpuPerPair},
@@ -155,16 +161,24 @@ var (
 
 func closedLoop(name, title string, clients, workers, names int, systems ...*system) row {
 	return row{
-		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair, clientCPU, memory},
+		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair, clientCPUPerPair, memory},
 		trials: sweep(systems, []int{0}, func(t *trial) {
 			t.clients, t.load = clients, loadgen.Load{Workers: workers, Names: names}
 		}),
 	}
 }
 
+// routed sets the route of all trials, and returns the row.
+func (r row) routed(to route) row {
+	for i := range r.trials {
+		r.trials[i].route = to
+	}
+	return r
+}
+
 // fastRow has many names, because a single worker would exceed the quota of a few.
-func fastRow(name, title string, clients, workers int) row {
-	r := closedLoop(name, title, clients, workers, 1000, mortise, directRedis, redisServer)
+func fastRow(name, title string, clients, workers int, systems ...*system) row {
+	r := closedLoop(name, title, clients, workers, 1000, systems...)
 	for i := range r.trials {
 		r.trials[i].load.Tier = sdk.Fast
 	}
@@ -232,20 +246,22 @@ func (r row) limited() bool { return r.trials[0].nodes > 0 }
 
 // plan returns the trials of one round, and the number of rounds.
 func (r row) plan(o options) (trials []trial, rounds int) {
-	rounds = cmp.Or(o.rounds, r.rounds, defaultRounds)
+	usualRounds, usualSlice := defaultRounds, defaultSlice
+	if r.simultaneous(o) {
+		usualRounds, usualSlice = simultaneousRounds, simultaneousSlice
+	}
+	rounds = cmp.Or(o.rounds, r.rounds, usualRounds)
 	if r.rounds == 1 {
 		rounds = 1
 	}
-	// With new clusters in every round, the intervals already include the differences that a control would show.
-	addControl := rounds > 1 && !r.alone && !r.ofSDKs()
-	for _, t := range withBuilds(r.trials, o.baseline != "", addControl) {
+	for _, t := range r.withBuilds(o, rounds) {
 		if o.onlyMortise && !t.system.isMortise() {
 			continue
 		}
 		if r.name == "target" && t.x > o.targetPercent {
 			continue
 		}
-		t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice)
+		t.load.Duration = cmp.Or(o.duration, t.load.Duration, usualSlice)
 		if t.idle() {
 			t.load.Duration = o.idle
 		}

@@ -63,7 +63,8 @@ var clientSystems = map[string]*system{
 	"mortise": mortiseHTTP, "mortise-asyncio": mortiseHTTP, "etcd": etcd, "zookeeper": zooKeeper,
 }
 
-// sdkRow compares the given clients of a language's load program.
+// sdkRow compares the given clients of a language's load program. A program has one client, whose random choice of a
+// server would affect all its samples, so the route is fixed.
 func sdkRow(l language, clients ...string) row {
 	r := row{
 		name: l.id(), title: l.name + " clients", variable: "workers", optional: true,
@@ -71,7 +72,7 @@ func sdkRow(l language, clients ...string) row {
 	}
 	for _, client := range clients {
 		r.trials = append(r.trials, sweep([]*system{clientSystems[client]}, []int{1, sdkWorkers}, func(t *trial) {
-			t.language, t.client, t.load.Workers = l, client, t.x
+			t.language, t.client, t.load.Workers, t.route = l, client, t.x, toFollower
 		})...)
 	}
 	return r
@@ -81,13 +82,12 @@ func sdkRow(l language, clients ...string) row {
 func (r row) ofSDKs() bool { return r.trials[0].client != "" }
 
 // prepareProgram starts the load program of a setup, and warms it up with both loads.
-func (r *runner) prepareProgram(ctx context.Context, s setup) error {
+func (r *runner) prepareProgram(ctx context.Context, s setup, endpoints []string) error {
 	dir, err := s.language.cacheDir()
 	if err != nil {
 		return err
 	}
-	endpoints := strings.Join(r.clusters[s.servers()].endpoints, ",")
-	p, err := startProgram(exec.CommandContext(ctx, s.language.script(), dir, s.client, endpoints))
+	p, err := startProgram(exec.CommandContext(ctx, s.language.script(), dir, s.client, strings.Join(endpoints, ",")))
 	if err != nil {
 		return err
 	}
