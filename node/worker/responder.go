@@ -50,6 +50,9 @@ type EndedWait struct {
 	Duration time.Duration
 }
 
+// doneResult is shared by all responses, because it has no fields.
+var doneResult = &nodev1.Response_Done{Done: &nodev1.Done{}}
+
 // complete sends the result of a client command that was proposed at the given time.
 func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	if res.Status != shard.StatusOK {
@@ -60,7 +63,7 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	switch o.kind {
 	case shard.KindCancel, shard.KindRelease:
 		rs.bindStream(res.Registration, o.stream)
-		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
+		resp.Result = doneResult
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{
 			HoldsReleased: uint64(res.NumEnded),
@@ -79,7 +82,7 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	case shard.KindSetMinHold:
 		account := cmp.Or(shard.Account{Owner: o.owner}.String(), o.charge.account)
 		rs.shares.rechargeMinHold(res.Token, account, time.Duration(res.MinHoldLeft))
-		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
+		resp.Result = doneResult
 	case shard.KindAcquire, shard.KindConfirm:
 		o.reg = res.Registration // the command may have created it
 		if res.State == shard.AcquireWaiting {
@@ -169,9 +172,17 @@ func (rs *responder) granted(
 	if proposedAt != 0 {
 		left = rs.leases.promisable(reg, proposedAt)
 	}
-	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
+	x := new(struct { // one allocation
+		result nodev1.AcquireResult
+		state  nodev1.AcquireResult_Granted
+		msg    nodev1.Granted
+	})
+	x.result.State, x.state.Granted = &x.state, &x.msg
+	x.msg = nodev1.Granted{
 		Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.shard),
-		Registration: uint64(reg), Epoch: epoch}}}
+		Registration: uint64(reg), Epoch: epoch,
+	}
+	return &x.result
 }
 
 func (rs *responder) ended(name string, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
