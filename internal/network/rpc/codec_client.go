@@ -47,9 +47,6 @@ func (boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 			return errors.New("the server has no memory for the request")
 		}
 	}
-	if f, ok := m.(*lockv1.StreamRequest); ok && f.UnmarshalRoutine(buf.ReadOnlyData()) {
-		return nil
-	}
 	switch m.(type) {
 	case *lockv1.StreamRequest, *lockv1.AcquireRequest, *lockv1.ReleaseRequest:
 		return decodeKnown(buf.ReadOnlyData(), m)
