@@ -254,7 +254,7 @@ func checkText(s string, max int) error {
 		return fmt.Errorf("must have at most %d bytes (got %d)", max, len(s))
 	case !utf8.ValidString(s):
 		return errors.New("must be UTF-8")
-	case !lockv1.IsPlainText(s):
+	case strings.ContainsFunc(s, unicode.IsControl):
 		return errors.New("must not contain control characters")
 	}
 	return nil

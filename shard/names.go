@@ -1,12 +1,12 @@
 package shard
 
 import (
+	"encoding/binary"
 	"fmt"
 	"unicode"
 	"unicode/utf8"
 
 	"github.com/cespare/xxhash/v2"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // RuleError reports an invalid field.
@@ -39,7 +39,7 @@ func validateText(field, s string, limit int) error {
 			Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: fmt.Sprintf("%d bytes", len(s)),
 		}
 	}
-	if lockv1.IsPlainText(s) {
+	if isPrintableASCII(s) {
 		return nil
 	}
 	for i, r := range s {
@@ -51,6 +51,25 @@ func validateText(field, s string, limit int) error {
 		}
 	}
 	return nil
+}
+
+// isPrintableASCII spares most names the decoding of runes. A name is validated at its gateway, at its leader and by
+// every replica, so the function takes eight bytes at a time.
+func isPrintableASCII(s string) bool {
+	const ones = 0x0101010101010101
+	for ; len(s) >= 8; s = s[8:] {
+		// The three terms have the high bit of a byte that is below 0x20, is 0x7f, or is not ASCII.
+		x := binary.LittleEndian.Uint64([]byte(s[:8]))
+		if ((x-0x20*ones)|(x+ones)|x)&(0x80*ones) != 0 {
+			return false
+		}
+	}
+	for i := range len(s) {
+		if s[i] < ' ' || s[i] > '~' {
+			return false
+		}
+	}
+	return true
 }
 
 // HashName is the hash that decides which shard owns a name: xxhash64 with

@@ -49,7 +49,7 @@ func checkNotHandle(field, name string) *lockv1.Failure {
 // direction characters, which would let one client pose as another.
 func checkText(field, s string, maxBytes int) *lockv1.Failure {
 	switch {
-	case s == "" || len(s) > maxBytes || !lockv1.IsPlainText(s):
+	case s == "" || len(s) > maxBytes || !utf8.ValidString(s) || strings.ContainsFunc(s, unicode.IsControl):
 		return invalid(field, fmt.Sprintf("must be 1 to %d bytes of UTF-8 without control characters", maxBytes))
 	case strings.ContainsFunc(s, isInvisible):
 		i := strings.IndexFunc(s, isInvisible)

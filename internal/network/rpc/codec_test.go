@@ -47,7 +47,7 @@ func TestFramesAgreeWithTheLibrary(t *testing.T) {
 		op := nodev1.NewAcquireOp()
 		op.Acquire.Name = strings.Repeat("n", size)
 		sent := &nodev1.ExchangeRequest{Requests: []*nodev1.Request{{Id: 1, Op: op}}}
-		data, err := codec.Codec{}.Marshal(frame(sent))
+		data, err := codec.Codec{}.Marshal(sent)
 		if err != nil {
 			t.Fatal(err)
 		}

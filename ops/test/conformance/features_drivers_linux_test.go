@@ -269,11 +269,13 @@ func (c *localCall) runArguments() []string {
 	case c.Handle != "":
 		return append(args, "--claim", c.Handle)
 	case c.Op == opLockAny:
-		return append(append(args, "--any"), c.Names...)
+		return append(append(args, "--any", "--count", strconv.Itoa(max(c.Count, 1))), c.Names...)
 	case c.Op == opLockAll:
 		return append(args, c.Names...)
 	case c.Mode == "shared":
 		args = append(args, "--shared")
+	case c.Mode == "counted" && c.Limit == 0:
+		args = append(args, "--permits", "1")
 	case c.Mode == "counted":
 		args = append(args, "--permits", "1/"+strconv.Itoa(c.Limit))
 	case c.FastTTL > 0:

@@ -54,6 +54,10 @@ var features = []feature{
 		limit: pairLimit, run: takeTogether("shared")},
 	{name: "counted", work: "n callers take and release one of n permits", size: 50, cliSize: 4, through: httpAndCLI,
 		limit: pairLimit, run: takeTogether("counted")},
+	{name: "limit", work: "the same under the limit of a pattern", size: 50, cliSize: 4, through: httpAndCLI,
+		limit: pairLimit, prepare: setLimitOfPattern, run: takeLimited},
+	{name: "limit-raise", work: "a raised limit admits n paused waiters", size: 50, cliSize: 4, through: httpAndCLI,
+		limit: limit{trips: 1, commands: 2}, run: resumeWaiters},
 	{name: "fast", work: "like exclusive, in the fast tier", size: 50, cliSize: 4, through: httpAndCLI,
 		limit: limit{trips: 2, processes: 1}, run: takeDistinct(request{FastTTL: 60 * second})},
 	{name: "min-hold", work: "like exclusive, with a minimum hold", size: 50, cliSize: 4, through: httpAndCLI,
@@ -80,6 +84,8 @@ var features = []feature{
 		through: []string{commandLine}, limit: poolLimit, prepare: reserveOthers(0), run: fillPool},
 	{name: "lock-any-reserved", work: "the same with n further, reserved names", size: 10, cliSize: 4,
 		through: []string{commandLine}, limit: poolLimit, prepare: reserveOthers(1), run: fillPool},
+	{name: "lock-some", work: "take and release n names of a pool of 2 n", size: 35, through: []string{commandLine},
+		limit: limit{trips: 3, processes: 1, commands: 2}, run: takeSome},
 	{name: "share", work: "a worker takes n partitions, and leaves", size: 50,
 		limit: limit{trips: 6, commands: 2}, run: takeShare},
 	{name: "fence", work: "n fenced transactions of one write, in turn", size: 10,
@@ -132,6 +138,29 @@ func takeTogether(mode string) func(*pass) {
 		}
 		p.takeAndRelease(p.n, func(int) request { return r })
 	}
+}
+
+func setLimitOfPattern(p *pass) []string {
+	names := p.names(1)
+	p.setLimit(names[0]+"/*", uint32(p.n))
+	return names
+}
+
+func takeLimited(p *pass) {
+	r := counted(request{Bulk: true, Name: p.fixture[0] + "/job"})
+	p.takeAndRelease(p.n, func(int) request { return r })
+}
+
+func resumeWaiters(p *pass) {
+	r := counted(request{Bulk: true, Name: p.names(1)[0]})
+	p.setLimit(r.Name, 0)
+	waiters := p.connect().startAll(p.n, func(int) request { return r })
+	p.awaitLock(r.Name, 0, p.n)
+	p.timed(func() {
+		p.setLimit(r.Name, uint32(p.n))
+		awaitAll(waiters)
+	})
+	p.atOnce(p.n, func(i int) { waiters[i].start(request{Op: opRelease, Bulk: true}).succeeds() })
 }
 
 // passQueue queues n calls behind the rival, and measures the time until each has had the lock and finished.
@@ -254,6 +283,11 @@ func reserveOthers(perFree int) func(*pass) []string {
 
 func fillPool(p *pass) {
 	p.takeAndRelease(p.n, func(int) request { return request{Op: opLockAny, Names: p.fixture} })
+}
+
+func takeSome(p *pass) {
+	names := p.names(2 * p.n)
+	p.takeAndRelease(1, func(int) request { return request{Op: opLockAny, Names: names, Count: p.n} })
 }
 
 func takeShare(p *pass) {

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 var errHandle = errors.New("malformed or truncated reservation handle")
@@ -54,5 +56,6 @@ func CheckNotHandle(name string) error {
 }
 
 func validName(name string) bool {
-	return name != "" && len(name) <= MaxNameBytes && IsPlainText(name)
+	return name != "" && len(name) <= MaxNameBytes && utf8.ValidString(name) &&
+		!strings.ContainsFunc(name, unicode.IsControl)
 }
