@@ -149,7 +149,11 @@ func start(t *testing.T, name string, env, args []string) *cluster.Process {
 }
 
 func jdbcURL(t *testing.T, db *sqltest.Postgres) string {
-	u, err := url.Parse(db.URL(t))
+	return toJDBC(t, db.URL(t))
+}
+
+func toJDBC(t *testing.T, postgresURL string) string {
+	u, err := url.Parse(postgresURL)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,7 +198,7 @@ func TestJava(t *testing.T) {
 // TestJavaFence runs only the client's tests of fences, for the flags -mysql and -fence-rows.
 func TestJavaFence(t *testing.T) {
 	requireMaven(t)
-	junit(t, nil, "--projects=client", "-Dtest=FenceTest")
+	junit(t, nil, "--projects=client", "-Dtest=Fence*Test")
 }
 
 // junit runs Maven's tests with a plaintext node and three databases.
@@ -207,10 +211,11 @@ func junit(t *testing.T, env []string, args ...string) {
 	if mysql.IsMySQL() {
 		driver, options = "mysql", ""
 	}
-	plain := cluster.Start(t, 1)
+	plain, trips := cluster.Start(t, 1), postgres.CountRoundTrips(t)
 	out, err := maven(append(env,
 		"TEST_ENDPOINT="+plain.URL(plain.HTTP, ""), "MORTISE_BIN="+cluster.Binary,
 		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres),
+		"TEST_JDBC_COUNTED="+toJDBC(t, trips.URL), "TEST_ROUND_TRIPS="+trips.CountURL,
 		"TEST_JDBC_MYSQL=jdbc:"+driver+"://"+mysql.Addr(t)+"/test?user=root"+options,
 		"TEST_JDBC_SQLITE=jdbc:sqlite:"+filepath.Join(t.TempDir(), "fence.db"),
 		fmt.Sprint("TEST_FENCE_ROWS=", *fenceRows),

@@ -41,7 +41,9 @@ var (
 )
 
 // pythonFenceTests are the files of the Python SDK's tests that need the databases.
-var pythonFenceTests = []string{"test_fence.py", "test_fence_cost.py", "test_fence_pauses.py", "test_frameworks.py"}
+var pythonFenceTests = []string{
+	"test_fence.py", "test_fence_cost.py", "test_fence_pauses.py", "test_fence_round_trips.py", "test_frameworks.py",
+}
 
 // shell runs commands in one directory with additional environment variables.
 type shell struct {
@@ -143,11 +145,14 @@ func TestSDKs(t *testing.T) {
 	// The suite mysql repeats this subtest against MySQL. Its log has the times of the tests of a check's cost.
 	subtest("fences", func(t *testing.T) {
 		runEach(t, []language{python, typescript}, func(t *testing.T, l language) {
-			s := shell{t, filepath.Join(stage, l.dir), env}
+			trips := postgres.CountRoundTrips(t)
+			s := shell{t, filepath.Join(stage, l.dir),
+				append(slices.Clip(env), "TEST_COUNTED_URL="+trips.URL, "TEST_ROUND_TRIPS="+trips.CountURL)}
 			if l.name == python.name {
 				t.Log(s.run("passed", append([]string{tools + "pytest", "-qs"}, pythonFenceTests...)...))
 				return
 			}
+			s.run("fail 0", "node", "fence-round-trips.test.js")
 			t.Log(s.run("fail 0", "node", "fence.test.js"))
 			s.run("fail 0", "node", "fence-pauses.test.js")
 		})
