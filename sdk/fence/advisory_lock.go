@@ -22,6 +22,8 @@ var (
 	ownerIsProtected string
 	//go:embed advisory_wait.sql
 	awaitAdvisoryLock string
+	//go:embed check_and_limit.sql
+	checkAndLimit string
 	//go:embed idle_timeout.sql
 	hasIdleTimeout string
 )
@@ -32,26 +34,44 @@ var warnUnbounded = sync.OnceFunc(func() {
 		"and in MySQL use Table.Tx")
 })
 
+// fill replaces the placeholders of a shared statement. more has further placeholders, each followed by its value.
+func fill(statement, table string, g Grant, more ...string) string {
+	key := fmt.Sprintf("hashtextextended('%x', '%s'::regclass::oid::bigint)", g.Name(), table)
+	seconds := int64(max(math.Ceil(time.Until(g.Deadline()).Seconds()), 1))
+	return strings.NewReplacer(append(more, "{table}", table, "{key}", key, "{token}", fmt.Sprint(int64(g.Token())),
+		"{seconds}", fmt.Sprint(seconds))...).Replace(statement)
+}
+
+// recordWithTimeouts checks grants[i] and sets PostgreSQL's timeouts. docs/reference/fence-sql.md has the invariants.
+func recordWithTimeouts(ctx context.Context, tx Tx, table string, grants []Grant, i int, ms int64) (bool, error) {
+	// A driver would prepare each new text that has parameters. The server decodes this literal like a parameter.
+	resource := fmt.Sprintf("convert_from(decode('%x', 'hex'), pg_client_encoding())", grants[i].Name())
+	statement := fill(checkAndLimit, table, grants[i], "{resource}", resource, "{ms}", fmt.Sprint(ms),
+		"{first}", fmt.Sprint(i == 0), "{last}", fmt.Sprint(i == len(grants)-1))
+	if accepted, err := hasRows(ctx, tx, statement); err != nil || accepted {
+		return accepted, err
+	}
+	if err := takeAdvisoryLock(ctx, tx, table, grants[i]); err != nil {
+		return false, err
+	}
+	return hasRows(ctx, tx, statement) // with the advisory lock, only a stale token yields no row
+}
+
 // takeAdvisoryLock takes the advisory lock of g's resource in PostgreSQL. While it waits, it ends the connection that
 // owns the lock if the owner has a lower token, and its current statement or pause has lasted for g's remaining lease.
 func takeAdvisoryLock(ctx context.Context, tx Tx, table string, g Grant) error {
-	key := fmt.Sprintf("hashtextextended('%x', '%s'::regclass::oid::bigint)", g.Name(), table)
-	seconds := int64(max(math.Ceil(time.Until(g.Deadline()).Seconds()), 1))
-	fill := strings.NewReplacer("{key}", key, "{token}", fmt.Sprint(int64(g.Token())),
-		"{seconds}", fmt.Sprint(seconds)).Replace
-
-	taken, err := hasRows(ctx, tx, fill(tryAdvisoryLock))
+	taken, err := hasRows(ctx, tx, fill(tryAdvisoryLock, table, g))
 	if err != nil || taken {
 		return err
 	}
-	protected, err := hasRows(ctx, tx, fill(ownerIsProtected))
+	protected, err := hasRows(ctx, tx, fill(ownerIsProtected, table, g))
 	if err != nil {
 		return err
 	}
 	if protected {
 		warnUnbounded()
 	}
-	_, err = tx.ExecContext(ctx, fill(awaitAdvisoryLock))
+	_, err = tx.ExecContext(ctx, fill(awaitAdvisoryLock, table, g))
 	return err
 }
 

@@ -109,10 +109,15 @@ func (t Table) Check(ctx context.Context, tx Tx, resource string, tok mortise.To
 	if t.Dialect == MySQL {
 		record = recordTokenMySQL
 	}
-	switch accepted, err := record(ctx, tx, name, resource, int64(tok)); {
-	case err != nil:
+	accepted, err := record(ctx, tx, name, resource, int64(tok))
+	return checkError(resource, tok, accepted, err)
+}
+
+func checkError(resource string, tok mortise.Token, accepted bool, err error) error {
+	if err != nil {
 		return fmt.Errorf("fence: check of %q: %w", resource, err)
-	case !accepted:
+	}
+	if !accepted {
 		return &StaleError{Resource: resource, Token: tok}
 	}
 	return nil
@@ -236,28 +241,31 @@ func (t Table) runInside(ctx context.Context, tx *sql.Tx, fn func(*sql.Tx) error
 // that connection. MariaDB needs idle_transaction_timeout instead. Where neither applies, it warns once through
 // [log/slog].
 func (t Table) Join(ctx context.Context, tx Tx, g Grant) error {
-	return t.lockAndCheck(ctx, tx, g, true)
+	return t.lockAndCheck(ctx, tx, []Grant{g}, 0, 0)
 }
 
-func (t Table) lockAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) error {
+// lockAndCheck checks grants[i]. ms is the timeout in a transaction of the SDK, and 0 in a joined transaction.
+func (t Table) lockAndCheck(ctx context.Context, tx Tx, grants []Grant, i int, ms int64) error {
+	g := grants[i]
 	if err := checkGrant(g); err != nil {
 		return err
 	}
 	name, err := t.checkArguments(tx, g.Name(), g.Token())
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if t.Dialect == Postgres {
+	case t.Dialect == Postgres && ms > 0:
+		accepted, err := recordWithTimeouts(ctx, tx, name, grants, i, ms)
+		return withLoss(g, checkError(g.Name(), g.Token(), accepted, err))
+	case t.Dialect == Postgres:
 		err = takeAdvisoryLock(ctx, tx, name, g)
-	} else if joined {
+	case ms == 0:
 		err = t.warnWithoutIdleTimeout(ctx, tx)
 	}
 	if err != nil {
-		err = fmt.Errorf("fence: check of %q: %w", g.Name(), err)
-	} else {
-		err = t.Check(ctx, tx, g.Name(), g.Token())
+		return withLoss(g, checkError(g.Name(), g.Token(), false, err))
 	}
-	return withLoss(g, err) // the wait may have outlasted the grant
+	return withLoss(g, t.Check(ctx, tx, g.Name(), g.Token())) // the wait may have outlasted the grant
 }
 
 // withLoss adds the end of g, if any, to err. A stale token already implies a loss, and is returned unchanged.
@@ -288,8 +296,9 @@ func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, gra
 	if err := s.limit(ctx, tx, clientTimeouts, leaseLeft(grants)); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	for _, g := range grants {
-		if err := t.lockAndCheck(ctx, tx, g, false); err != nil {
+	ms := max(leaseLeft(grants).Milliseconds(), 1) // 0 would disable a timeout
+	for i := range grants {
+		if err := t.lockAndCheck(ctx, tx, grants, i, ms); err != nil {
 			return err
 		}
 	}

@@ -11,64 +11,38 @@ import (
 	"time"
 )
 
-// timeouts selects a group of server settings.
-type timeouts int
-
 const (
 	// clientTimeouts end a transaction whose client sends no statement or data, or reads no result. They must be set
-	// before the fence row is locked.
-	clientTimeouts timeouts = iota
+	// before the fence row is locked. MariaDB's idle timeouts replace wait_timeout if they are set.
+	clientTimeouts = "'wait_timeout', 'net_read_timeout', 'net_write_timeout', " +
+		"'idle_transaction_timeout', 'idle_write_transaction_timeout'"
 	// statementTimeouts end a running statement. They must be set after the check, which may have to wait until the
-	// previous holder's transaction times out.
-	statementTimeouts
+	// previous holder's transaction times out. MariaDB has only the first variable, and MySQL only the second.
+	statementTimeouts = "'max_statement_time', 'max_execution_time'"
 )
 
 // session runs one transaction with lowered timeouts.
 type session interface {
 	BeginTx(context.Context, *sql.TxOptions) (*sql.Tx, error)
-	// limit lowers a group of timeouts to about d. It leaves stricter ones unchanged.
-	limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error
+	// limit lowers a group of MySQL's timeouts to about d. It leaves stricter ones unchanged.
+	limit(ctx context.Context, tx *sql.Tx, group string, d time.Duration) error
 	// close undoes limit after the transaction has ended.
 	close(ctx context.Context)
 }
 
 func (t Table) openSession(ctx context.Context, db *sql.DB) (session, error) {
-	switch t.Dialect {
-	case Postgres:
-		return postgresSession{db}, nil
-	case MySQL:
-		conn, err := db.Conn(ctx)
-		return &mysqlSession{Conn: conn}, err
+	if t.Dialect != MySQL {
+		return plainSession{db}, nil
 	}
-	return sqliteSession{db}, nil
+	conn, err := db.Conn(ctx)
+	return &mysqlSession{Conn: conn}, err
 }
 
-// sqliteSession has no timeouts, because there is no server that could enforce them.
-type sqliteSession struct{ *sql.DB }
+// plainSession sets no timeouts. In PostgreSQL the check sets them, and SQLite has no server that could enforce them.
+type plainSession struct{ *sql.DB }
 
-func (sqliteSession) limit(context.Context, *sql.Tx, timeouts, time.Duration) error { return nil }
-func (sqliteSession) close(context.Context)                                         {}
-
-// postgresSession uses settings that are local to the transaction.
-type postgresSession struct{ *sql.DB }
-
-// tcp_user_timeout applies when the server is blocked sending a result, which neither of the others interrupts.
-var postgresTimeouts = [...]string{
-	clientTimeouts:    "'idle_in_transaction_session_timeout', 'tcp_user_timeout'",
-	statementTimeouts: "'statement_timeout'",
-}
-
-func (postgresSession) limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error {
-	ms := max(d.Milliseconds(), 1) // 0 would disable the timeout
-	columns := "set_config(name, LEAST(NULLIF(setting::bigint, 0), $1)::text, true)"
-	if group == statementTimeouts {
-		columns += ", " + setPostgresMarker // saves a round trip
-	}
-	_, err := tx.ExecContext(ctx, "SELECT "+columns+" FROM pg_settings WHERE name IN ("+postgresTimeouts[group]+")", ms)
-	return err
-}
-
-func (postgresSession) close(context.Context) {}
+func (plainSession) limit(context.Context, *sql.Tx, string, time.Duration) error { return nil }
+func (plainSession) close(context.Context)                                       {}
 
 // mysqlSession reserves a connection, because MySQL's settings outlive the transaction and must be restored.
 type mysqlSession struct {
@@ -76,16 +50,8 @@ type mysqlSession struct {
 	undo []string // assignments that restore the lowered variables
 }
 
-// MariaDB has only max_statement_time, and MySQL only max_execution_time. MariaDB's idle timeouts replace wait_timeout
-// if they are set.
-var mysqlTimeouts = [...]string{
-	clientTimeouts: "'wait_timeout', 'net_read_timeout', 'net_write_timeout', " +
-		"'idle_transaction_timeout', 'idle_write_transaction_timeout'",
-	statementTimeouts: "'max_statement_time', 'max_execution_time'",
-}
-
-func (s *mysqlSession) limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error {
-	rows, err := tx.QueryContext(ctx, "SHOW SESSION VARIABLES WHERE Variable_name IN ("+mysqlTimeouts[group]+")")
+func (s *mysqlSession) limit(ctx context.Context, tx *sql.Tx, group string, d time.Duration) error {
+	rows, err := tx.QueryContext(ctx, "SHOW SESSION VARIABLES WHERE Variable_name IN ("+group+")")
 	if err != nil {
 		return err
 	}

@@ -57,12 +57,9 @@ type marker struct {
 	name    string
 }
 
-// setPostgresMarker sets the marker "fenced". postgresSession.limit adds it to its own statement.
-const setPostgresMarker = "set_config('mortise.fenced', 'set', true)"
-
 func (m marker) set(ctx context.Context) error {
 	if m.dialect == Postgres {
-		return nil // see setPostgresMarker
+		return nil // check_and_limit.sql has set it
 	}
 	_, err := m.tx.ExecContext(ctx, "SAVEPOINT mortise_"+m.name)
 	return err
@@ -71,9 +68,8 @@ func (m marker) set(ctx context.Context) error {
 // verify returns an error unless the transaction of set is still open. It can be called only once.
 func (m marker) verify(ctx context.Context) error {
 	if m.dialect == Postgres {
-		var value sql.NullString
-		err := m.tx.QueryRowContext(ctx, "SELECT current_setting('mortise."+m.name+"', true)").Scan(&value)
-		if err == nil && value.String != "set" {
+		open, err := hasRows(ctx, m.tx, "SELECT 1 WHERE current_setting('mortise."+m.name+"', true) = 'set'")
+		if err == nil && !open {
 			return errEndedEarly
 		}
 		return err

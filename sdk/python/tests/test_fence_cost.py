@@ -79,7 +79,7 @@ def test_round_trips_of_psycopg(a, name, tmp_path):
         with fence.transaction(db, grant, table=TABLE):
             pass
         db.pgconn.untrace()
-    assert (tmp_path / "trace").read_text().count("ReadyForQuery") == 7
+    assert (tmp_path / "trace").read_text().count("ReadyForQuery") == 4
 
 
 def test_asyncpg_prepares_only_constant_statements(name):

@@ -1,7 +1,7 @@
 // Transactions that the database rejects once a later holder of the lock has written. The table is that of the other
 // SDKs; docs/reference/fence-sql.md explains it.
 
-import { awaitAdvisoryLock, hasIdleTimeout, ownerIsProtected, tryAdvisoryLock } from "./advisory-locks.js";
+import * as shared from "./advisory-locks.js";
 import { check } from "./checks.js";
 import { DriverErrors } from "./driver-errors.js";
 import { InvalidError, type LostError, MortiseError, StaleSnapshotError, StaleTokenError } from "./errors.js";
@@ -32,32 +32,23 @@ export interface FenceOptions {
   table?: string;
 }
 
-// The client timeouts end a transaction whose client stalls, and must be set before the row is locked. The statement
-// timeouts must be set afterwards, because the check may wait for the previous holder's timeout.
-const dialects = {
-  postgres: {
-    columns: "(resource TEXT PRIMARY KEY, token BIGINT NOT NULL)",
-    clientTimeouts: "'idle_in_transaction_session_timeout', 'tcp_user_timeout'",
-    statementTimeouts: "'statement_timeout'",
-  },
-  mysql: {
-    columns: "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
-    clientTimeouts:
-      "'wait_timeout', 'net_read_timeout', 'net_write_timeout', " +
-      "'idle_transaction_timeout', 'idle_write_transaction_timeout'",
-    statementTimeouts: "'max_statement_time', 'max_execution_time'",
-  },
-  sqlite: {
-    columns: "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
-    clientTimeouts: "", // there is no server that could enforce a timeout
-    statementTimeouts: "",
-  },
+const columns = {
+  postgres: "(resource TEXT PRIMARY KEY, token BIGINT NOT NULL)",
+  mysql: "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
+  sqlite: "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
 };
+
+// MySQL's client timeouts end a transaction whose client stalls, and must be set before the row is locked. The
+// statement timeouts must be set afterwards, because the check may wait for the previous holder's timeout.
+const clientTimeouts =
+  "'wait_timeout', 'net_read_timeout', 'net_write_timeout', " +
+  "'idle_transaction_timeout', 'idle_write_transaction_timeout'";
+const statementTimeouts = "'max_statement_time', 'max_execution_time'";
 
 const isSQLite = (v: any): v is SQLiteConnection => typeof v?.prepare === "function" && "isTransaction" in v;
 
 function withDefaults({ dialect = "postgres", table = "mortise_fence" }: FenceOptions): Required<FenceOptions> {
-  check("dialect", dialect, ["postgres, mysql or sqlite", (v) => Object.hasOwn(dialects, v)]);
+  check("dialect", dialect, ["postgres, mysql or sqlite", (v) => Object.hasOwn(columns, v)]);
   const isName = (v: string) => /^(?!\d)\w+(\.(?!\d)\w+)?$/.test(v);
   check("table", table, ["letters, digits, underscores and at most one dot", isName]);
   return { dialect, table };
@@ -66,7 +57,7 @@ function withDefaults({ dialect = "postgres", table = "mortise_fence" }: FenceOp
 /** Returns the statement that creates the table of the highest token of each lock, unless it exists. */
 export function fenceDDL(options: FenceOptions = {}): string {
   const { dialect, table } = withDefaults(options);
-  return `CREATE TABLE IF NOT EXISTS ${table} ${dialects[dialect].columns}`;
+  return `CREATE TABLE IF NOT EXISTS ${table} ${columns[dialect]}`;
 }
 
 /** Returns a query for MySQL whose result is 0 if the table uses InnoDB. */
@@ -150,35 +141,40 @@ class Fence {
     return this.hasMarker("probe");
   }
 
-  /** In PostgreSQL, waits for the previous transaction, and ends it if it has a lower token and stalls. */
-  private async takeAdvisoryLock(grant: Grant): Promise<void> {
-    if (this.dialect !== "postgres") return;
-    const hex = Buffer.from(grant.name).toString("hex");
-    const values: Record<string, string> = {
-      key: `hashtextextended('${hex}', '${this.table}'::regclass::oid::bigint)`,
-      token: String(grant.token),
-      seconds: String(Math.max(Math.ceil(grant.remainingMs / 1000), 1)),
-    };
-    const fill = (sql: string) => sql.replace(/\{(\w+)\}/g, (_, name) => values[name]);
-    if ((await this.rows(fill(tryAdvisoryLock))).length > 0) return;
-    if ((await this.rows(fill(ownerIsProtected))).length > 0) warnUnbounded();
-    await this.connection.query(fill(awaitAdvisoryLock));
+  /**
+   * Waits for the previous transaction, and ends it if it has a lower token and stalls. Unless `ms` is 0, it also
+   * lowers the timeouts to `ms` and sets the marker "fenced".
+   */
+  private async recordPostgres(grant: Grant, hex: string, ms: number): Promise<void> {
+    const { table, grants } = this;
+    const resource = `convert_from(decode('${hex}', 'hex'), 'UTF8')`;
+    const key = `hashtextextended('${hex}', '${table}'::regclass::oid::bigint)`;
+    const seconds = Math.max(Math.ceil(grant.remainingMs / 1000), 1);
+    const [first, last] = [grant === grants[0], grant === grants.at(-1)];
+    const values: Record<string, unknown> = { table, resource, key, token: grant.token, seconds, ms, first, last };
+    const fill = (sql: string) => sql.replace(/\{(\w+)\}/g, (_, name) => String(values[name]));
+    if (ms > 0 && (await this.rows(fill(shared.checkAndLimit))).length > 0) return;
+    if ((await this.rows(fill(shared.tryAdvisoryLock))).length === 0) {
+      if ((await this.rows(fill(shared.ownerIsProtected))).length > 0) warnUnbounded();
+      await this.connection.query(fill(shared.awaitAdvisoryLock));
+    }
+    if (ms === 0) await this.record(grant, resource);
+    else if ((await this.rows(fill(shared.checkAndLimit))).length === 0) throw this.staleToken(grant);
   }
 
   async warnWithoutIdleTimeout(): Promise<void> {
     if (this.dialect === "sqlite") warnUnbounded();
-    if (this.dialect === "mysql" && (await this.rows(hasIdleTimeout)).length === 0) warnUnbounded();
+    if (this.dialect === "mysql" && (await this.rows(shared.hasIdleTimeout)).length === 0) warnUnbounded();
   }
 
-  async check(): Promise<void> {
+  async check(ms = 0): Promise<void> {
     for (const grant of this.grants) {
-      await this.takeAdvisoryLock(grant);
       // Drivers disagree on placeholders, so the lock name is a literal. SQLite has no escape character, and would
       // decode hexadecimal in the encoding of the database.
       const hex = Buffer.from(grant.name).toString("hex");
       if (this.dialect === "mysql") await this.recordMySQL(grant, `x'${hex}'`);
       else if (this.dialect === "sqlite") await this.record(grant, `'${grant.name.replaceAll("'", "''")}'`);
-      else await this.record(grant, `convert_from(decode('${hex}', 'hex'), 'UTF8')`);
+      else await this.recordPostgres(grant, hex, ms);
       this.held.check(); // the wait for the row may have outlasted a grant
     }
   }
@@ -226,17 +222,12 @@ class Fence {
     return new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
   }
 
-  /** Lowers a group of timeouts to the remaining lease, and sets a marker if one is named. */
-  private async limit(settings: string, marker?: string): Promise<void> {
+  /** Returns the remaining lease in milliseconds, and in MySQL lowers a group of timeouts to it. */
+  private async limit(settings: string): Promise<number> {
     const ms = Math.max(Math.floor(this.held.remainingMs), 1); // 0 would disable a timeout
     this.held.check(); // and 1 ms would end the connection
-    if (this.dialect === "postgres") {
-      const value = `LEAST(NULLIF(setting::bigint, 0), ${ms})::text`;
-      const mark = marker ? `, set_config('mortise.${marker}', 'set', true) AS marker` : ""; // saves a round trip
-      await this.rows(`SELECT set_config(name, ${value}, true)${mark} FROM pg_settings WHERE name IN (${settings})`);
-      return;
-    }
-    const variables = settings ? await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`) : [];
+    if (this.dialect !== "mysql") return ms;
+    const variables = await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`);
     for (const [setting, current] of variables) {
       // These timeouts of MariaDB replace wait_timeout only if they are set.
       if (setting.startsWith("idle_") && Number(current) === 0) continue;
@@ -245,16 +236,16 @@ class Fence {
       this.undo.push(`SET SESSION ${setting} = ${current}`);
       await this.connection.query(`SET SESSION ${setting} = ${value}`);
     }
-    if (marker) await this.setMarker(marker);
+    return ms;
   }
 
   /** Runs `write` in a new transaction. */
   async transact<T>(write: () => T | PromiseLike<T>): Promise<T> {
     await this.connection.query(this.dialect === "sqlite" ? "BEGIN IMMEDIATE" : "BEGIN");
     try {
-      await this.limit(dialects[this.dialect].clientTimeouts);
-      await this.check();
-      await this.limit(dialects[this.dialect].statementTimeouts, "fenced");
+      await this.check(await this.limit(clientTimeouts));
+      await this.limit(statementTimeouts);
+      if (this.dialect !== "postgres") await this.setMarker("fenced");
       const result = await write();
       this.held.check();
       if (!(await this.hasMarker("fenced"))) {

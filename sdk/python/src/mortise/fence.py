@@ -41,7 +41,7 @@ _VENDORS = {"postgresql": "postgres", "mariadb": "mysql"}  # the names that diff
 _PROBE = "probe"  # shows that a connection has a transaction
 _FENCED = "fenced"  # shows that the transaction of the check is still open
 _SET_MARKER = "SELECT set_config('mortise.{}', 'set', true)"
-_GET_MARKER = "SELECT current_setting('mortise.{}', true)"
+_GET_MARKER = "SELECT 1 WHERE current_setting('mortise.{}', true) = 'set'"
 _LIBPQ_IDLE = 0  # PQTRANS_IDLE
 _ENDED_EARLY = (
     "the fenced transaction ended early, so later statements were not fenced; "
@@ -57,16 +57,18 @@ _COLUMNS = {
     "mysql": "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
     "sqlite": "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
 }
+# PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one.
+_UPSERT = (
+    "INSERT INTO {table} AS f (resource, token) VALUES ({resource}, {token}) "
+    "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
+)
 # The first group ends a transaction whose client stalls, and must be set before the row is locked. The second ends a
 # running statement, and must be set afterwards, because the check may wait for the previous holder's timeout.
-_TIMEOUTS = {
-    "postgres": ("'idle_in_transaction_session_timeout', 'tcp_user_timeout'", "'statement_timeout'"),
-    "mysql": (
-        "'wait_timeout', 'net_read_timeout', 'net_write_timeout', "
-        "'idle_transaction_timeout', 'idle_write_transaction_timeout'",
-        "'max_statement_time', 'max_execution_time'",
-    ),
-}
+_MYSQL_TIMEOUTS = (
+    "'wait_timeout', 'net_read_timeout', 'net_write_timeout', "
+    "'idle_transaction_timeout', 'idle_write_transaction_timeout'",
+    "'max_statement_time', 'max_execution_time'",
+)
 
 
 def _table(name: str) -> str:
@@ -100,10 +102,6 @@ def _literal(dialect: str, name: str) -> str:
 
 def _values(row: Any) -> list[Any]:
     return list(row.values() if isinstance(row, dict) else row)
-
-
-def _is_set(rows: _Rows) -> bool:
-    return bool(_values(rows[0])[0] == "set")
 
 
 def _is_idle_psycopg(connection: Any) -> bool:
@@ -174,7 +172,7 @@ class _Connection:
     def has_marker(self, name: str) -> bool:
         """Return whether the transaction of set_marker is still open. It can be asked only once."""
         if self.dialect == "postgres":
-            return _is_set(self.execute(_GET_MARKER.format(name)))
+            return bool(self.execute(_GET_MARKER.format(name)))
         try:
             self.execute(f"RELEASE SAVEPOINT mortise_{name}")
         except Exception as e:
@@ -207,18 +205,10 @@ class _AsyncConnection:
         self._connection = connection
 
     async def execute(self, statement: str) -> _Rows:
-        rows: _Rows
-        if hasattr(self._connection, "fetch"):
-            rows = await self._connection.fetch(statement)
-        else:
-            cursor = await self._connection.execute(statement)
-            rows = await cursor.fetchall() if cursor.description else []
-        return rows
-
-    async def _execute_step(self, statement: str) -> _Rows:
-        """Return rows that may be empty tuples, because the steps for PostgreSQL only test whether there are any."""
+        """Return rows that may be empty tuples, because the callers only test whether there are any."""
         if not hasattr(self._connection, "fetch"):
-            return await self.execute(statement)
+            cursor = await self._connection.execute(statement)
+            return list(await cursor.fetchall()) if cursor.description else []
         # asyncpg's fetch would prepare each new text, which takes a round trip and evicts a statement from its cache.
         count = (await self._connection.execute(statement)).rpartition(" ")[2]  # of "SELECT 1", "INSERT 0 1" or "DO"
         return [()] * int(count) if count.isdigit() else []
@@ -227,13 +217,13 @@ class _AsyncConnection:
         rows: Any = None
         with suppress(StopIteration):
             while True:
-                rows = await self._execute_step(steps.send(rows))
+                rows = await self.execute(steps.send(rows))
 
     async def set_marker(self, name: str) -> None:
         await self.execute(_SET_MARKER.format(name))
 
     async def has_marker(self, name: str) -> bool:
-        return _is_set(await self.execute(_GET_MARKER.format(name)))
+        return bool(await self.execute(_GET_MARKER.format(name)))
 
     async def in_transaction(self) -> bool:
         if _is_idle_psycopg(self._connection):
@@ -260,14 +250,16 @@ class _Check:
         self._undo: list[str] = []
         grant._check_fence()
 
-    def steps(self, dialect: str) -> _Steps:
+    def steps(self, dialect: str, ms: int = 0) -> _Steps:
+        """In PostgreSQL, also lower the timeouts to ms and set the marker _FENCED, unless ms is 0."""
         if dialect == "mysql":  # the first read fixes the snapshot, so it must follow the waits for all rows
             for grant in self._each:
                 yield from self._lock_row_mysql(grant)
         for grant in self._each:
             if dialect == "postgres":
-                yield from self._take_advisory_lock(grant)
-            yield from self._record_mysql(grant) if dialect == "mysql" else self._record(dialect, grant)
+                yield from self._record_postgres(grant, ms)
+            else:
+                yield from self._record_mysql(grant) if dialect == "mysql" else self._record_sqlite(grant)
         self._grant._check_fence()  # the wait for a row may have outlasted the grant
 
     def steps_with_timeouts(self, dialect: str) -> _Steps:
@@ -275,9 +267,9 @@ class _Check:
 
         The caller must end the transaction and then run restore, or the timeouts would apply to other work.
         """
-        yield from self._limit(dialect, 0)
-        yield from self.steps(dialect)
-        yield from self._limit(dialect, 1)
+        yield from self._limit_mysql(dialect, 0)
+        yield from self.steps(dialect, max(int(self._grant._check_fence() * 1000), 1))  # 0 would disable a timeout
+        yield from self._limit_mysql(dialect, 1)
         if dialect != "postgres":
             yield f"SAVEPOINT mortise_{_FENCED}"
 
@@ -286,31 +278,29 @@ class _Check:
             _warn_unbounded()
         yield from self.steps(dialect)
 
-    def _take_advisory_lock(self, grant: BaseGrant) -> _Steps:
+    def _record_postgres(self, grant: BaseGrant, ms: int) -> _Steps:
         """Wait for the previous transaction, and end it if it has a lower token and stalls for the remaining lease."""
         key = f"hashtextextended('{grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
-        if (yield _advisory_locks.TRY_LOCK.format(key=key, token=grant.token)):
-            return
-        if (yield _advisory_locks.OWNER_IS_PROTECTED.format(key=key)):
-            _warn_unbounded()
-        seconds = max(math.ceil(grant._check_fence()), 1)
-        yield _advisory_locks.AWAIT_LOCK.format(key=key, token=grant.token, seconds=seconds)
+        values = {"key": key, "token": grant.token, "table": self._table, "resource": _literal("postgres", grant.name)}
+        # A SELECT in place of RETURNING could scan the table, because the literal's collation may differ from that of
+        # the index. Under SERIALIZABLE its predicate locks would also cover the rows of other locks.
+        record = f"{_UPSERT.format(**values)} RETURNING token"
+        if ms:
+            first, last = grant is self._each[0], grant is self._each[-1]
+            record = _advisory_locks.CHECK_AND_LIMIT.format(**values, ms=ms, first=first, last=last)
+            if (yield record):
+                return
+        if not (yield _advisory_locks.TRY_LOCK.format(**values)):
+            if (yield _advisory_locks.OWNER_IS_PROTECTED.format(**values)):
+                _warn_unbounded()
+            yield _advisory_locks.AWAIT_LOCK.format(**values, seconds=max(math.ceil(grant._check_fence()), 1))
+        if not (yield record):
+            raise _stale_token(grant)
 
-    def _record(self, dialect: str, grant: BaseGrant) -> _Steps:
-        """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""
-        resource = _literal(dialect, grant.name)
-        upsert = (
-            f"INSERT INTO {self._table} AS f (resource, token) VALUES ({resource}, {grant.token}) "
-            "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
-        )
-        if dialect == "postgres":
-            # A SELECT could scan the table, because the literal's collation may differ from that of the index. Under
-            # SERIALIZABLE its predicate locks would also cover the rows of other locks.
-            accepted = yield f"{upsert} RETURNING token"
-        else:
-            yield upsert  # RETURNING needs SQLite 3.35
-            accepted = yield f"SELECT 1 FROM {self._table} WHERE resource = {resource} AND token = {grant.token}"
-        if not accepted:
+    def _record_sqlite(self, grant: BaseGrant) -> _Steps:
+        resource = _literal("sqlite", grant.name)
+        yield _UPSERT.format(table=self._table, resource=resource, token=grant.token)  # RETURNING needs SQLite 3.35
+        if not (yield f"SELECT 1 FROM {self._table} WHERE resource = {resource} AND token = {grant.token}"):
             raise _stale_token(grant)
 
     def _lock_row_mysql(self, grant: BaseGrant) -> _Steps:
@@ -340,16 +330,11 @@ class _Check:
             )
         yield f"UPDATE {table} SET token = {grant.token}, version = version + 1 {where}"
 
-    def _limit(self, dialect: str, group: int) -> _Steps:
+    def _limit_mysql(self, dialect: str, group: int) -> _Steps:
         """Lower a group of timeouts to the remaining lease. 0 would disable one."""
         remaining = self._grant._check_fence()
-        if dialect == "postgres":
-            value = f"CAST(LEAST(NULLIF(CAST(setting AS bigint), 0), {max(int(remaining * 1000), 1)}) AS text)"
-            names = _TIMEOUTS["postgres"][group]
-            marker = f", ({_SET_MARKER.format(_FENCED)}) AS marker" if group else ""  # saves a round trip
-            yield f"SELECT set_config(name, {value}, true){marker} FROM pg_settings WHERE name IN ({names})"
-        elif dialect == "mysql":
-            rows = yield f"SHOW SESSION VARIABLES WHERE Variable_name IN ({_TIMEOUTS['mysql'][group]})"
+        if dialect == "mysql":
+            rows = yield f"SHOW SESSION VARIABLES WHERE Variable_name IN ({_MYSQL_TIMEOUTS[group]})"
             for name, current in map(_values, rows):
                 if name.startswith("idle_") and not float(current):
                     continue  # these timeouts of MariaDB replace wait_timeout only if they are set

@@ -4,12 +4,11 @@ import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
-import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.HexFormat;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.UnaryOperator;
 
 /** The statements with which a holder ends a stalled transaction; see docs/internals/sql-advisory-locks.md. */
 final class AdvisoryLocks {
@@ -52,6 +51,15 @@ final class AdvisoryLocks {
                 END;
               END LOOP;
             END $$""";
+    private static final String CHECK_AND_LIMIT = """
+            INSERT INTO {table} AS f (resource, token) SELECT {resource}, {token} WHERE CASE
+            WHEN (SELECT count(set_config(name, LEAST(NULLIF(setting::bigint, 0), {ms})::text, true)) FROM pg_settings
+              WHERE {first} AND name IN ('idle_in_transaction_session_timeout', 'tcp_user_timeout')) >= 0
+            THEN (SELECT pg_try_advisory_xact_lock({key}) FROM pg_advisory_xact_lock_shared({key} # {token})) END
+            ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token
+            RETURNING set_config('mortise.fenced', 'set', true), CASE WHEN {last} THEN
+              set_config('statement_timeout', LEAST({ms}, NULLIF(
+                1000 * extract(epoch FROM current_setting('statement_timeout')::interval), 0))::int::text, true) END""";
     private static final String HAS_IDLE_TIMEOUT = """
             SELECT 1 FROM DUAL
             WHERE 0 /*M!100300 + @@idle_transaction_timeout + @@idle_write_transaction_timeout */ > 0""";
@@ -60,30 +68,41 @@ final class AdvisoryLocks {
 
     private AdvisoryLocks() {}
 
+    /** Takes the advisory lock, records the token and sets the timeouts. It reports whether the token is accepted. */
+    static boolean checkAndLimit(Connection connection, String table, Grant grant, List<Grant> all, long millis)
+            throws SQLException {
+        String check = fill(CHECK_AND_LIMIT, table, grant).replace("{ms}", Long.toString(millis))
+                .replace("{first}", Boolean.toString(grant.equals(all.getFirst())))
+                .replace("{last}", Boolean.toString(grant.equals(all.getLast())));
+        if (execute(connection, check)) {
+            return true;
+        }
+        take(connection, table, grant);
+        return execute(connection, check); // with the advisory lock, only a stale token yields no row
+    }
+
     /** Waits for the previous transaction in PostgreSQL, and ends it if it has a lower token and stalls. */
     static void take(Connection connection, String table, Grant grant) throws SQLException {
-        String hex = HexFormat.of().formatHex(grant.name().getBytes(StandardCharsets.UTF_8));
-        String key = "hashtextextended('" + hex + "', '" + table + "'::regclass::oid::bigint)";
-        UnaryOperator<String> fill = sql -> sql.replace("{key}", key)
-                .replace("{token}", Long.toString(grant.token()))
-                .replace("{seconds}", Long.toString(grant.remaining().toSeconds() + 1));
-        try (Statement statement = connection.createStatement()) {
-            if (hasRows(statement, fill.apply(TRY_LOCK))) {
-                return;
-            }
-            if (hasRows(statement, fill.apply(OWNER_IS_PROTECTED))) {
+        if (!execute(connection, fill(TRY_LOCK, table, grant))) {
+            if (execute(connection, fill(OWNER_IS_PROTECTED, table, grant))) {
                 warnUnbounded();
             }
-            statement.execute(fill.apply(AWAIT_LOCK));
+            execute(connection, fill(AWAIT_LOCK, table, grant));
         }
+    }
+
+    private static String fill(String sql, String table, Grant grant) {
+        String hex = HexFormat.of().formatHex(grant.name().getBytes(StandardCharsets.UTF_8));
+        return sql.replace("{key}", "hashtextextended('" + hex + "', '{table}'::regclass::oid::bigint)")
+                .replace("{resource}", "convert_from(decode('" + hex + "', 'hex'), 'UTF8')")
+                .replace("{table}", table).replace("{token}", Long.toString(grant.token()))
+                .replace("{seconds}", Long.toString(grant.remaining().toSeconds() + 1));
     }
 
     /** For the databases that have no advisory locks of a transaction. */
     static void warnWithoutIdleTimeout(Connection connection, Fence.Dialect dialect) throws SQLException {
-        try (Statement statement = connection.createStatement()) {
-            if (dialect != Fence.Dialect.MYSQL || !hasRows(statement, HAS_IDLE_TIMEOUT)) {
-                warnUnbounded();
-            }
+        if (dialect != Fence.Dialect.MYSQL || !execute(connection, HAS_IDLE_TIMEOUT)) {
+            warnUnbounded();
         }
     }
 
@@ -96,9 +115,10 @@ final class AdvisoryLocks {
         }
     }
 
-    private static boolean hasRows(Statement statement, String query) throws SQLException {
-        try (ResultSet row = statement.executeQuery(query)) {
-            return row.next();
+    /** Runs a statement, and reports whether it returns a row. */
+    static boolean execute(Connection connection, String sql) throws SQLException {
+        try (Statement statement = connection.createStatement()) {
+            return statement.execute(sql) && statement.getResultSet().next();
         }
     }
 }

@@ -8,7 +8,6 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
@@ -112,13 +111,20 @@ public final class Fence {
             connection.setAutoCommit(false);
             T result;
             try {
-                transaction.timeouts.limitClient(leaseLeft(grants));
+                long millis = millisLeft(grants);
+                transaction.timeouts.limitClient(millis);
                 for (Grant grant : grants) {
-                    lockAndCheck(connection, grant, false);
+                    requireAccepted(grant.name(), grant.token(), switch (dialect) {
+                        case POSTGRES -> AdvisoryLocks.checkAndLimit(connection, table, grant, grants, millis);
+                        case MYSQL -> recordMysql(connection, grant.name(), grant.token());
+                        case SQLITE -> record(connection, grant.name(), grant.token());
+                    });
                 }
-                // The check may have had to wait until the previous holder's transaction timed out.
-                transaction.timeouts.limitStatements(leaseLeft(grants));
-                transaction.setMarker();
+                checkValid.run(); // the wait for a row may have outlasted a grant
+                transaction.timeouts.limitStatements(millisLeft(grants)); // last, so as not to limit that wait
+                if (dialect != Dialect.POSTGRES) {
+                    AdvisoryLocks.execute(connection, "SAVEPOINT mortise_fenced");
+                }
                 result = work.run(connection);
                 if (!transaction.hasMarker()) {
                     throw new IllegalStateException("the fenced transaction ended early, so later statements were not "
@@ -136,8 +142,9 @@ public final class Fence {
         }
     }
 
-    private static Duration leaseLeft(List<Grant> grants) {
-        return grants.stream().map(Grant::remaining).min(Duration::compareTo).orElseThrow();
+    /** Returns at least 1, because 0 disables a timeout. */
+    private static long millisLeft(List<Grant> grants) {
+        return Math.max(grants.stream().mapToLong(grant -> grant.remaining().toMillis()).min().orElseThrow(), 1);
     }
 
     /** Returns a connection without a transaction. JDBC can rule one out only in auto-commit mode. */
@@ -175,7 +182,7 @@ public final class Fence {
      * @throws IllegalStateException if the connection is in auto-commit mode, or in MySQL the table does not use InnoDB
      */
     public void check(Connection connection, Grant grant) throws SQLException {
-        lockAndCheck(connection, grant, true);
+        join(connection, grant);
         refreshCaches();
     }
 
@@ -188,7 +195,7 @@ public final class Fence {
     void joinAll(Connection connection, Grants grants) throws SQLException {
         grants.check();
         for (Grant grant : grants.all()) {
-            lockAndCheck(connection, grant, true);
+            join(connection, grant);
         }
         grants.check(); // the wait for a later row may have outlasted an earlier grant
     }
@@ -199,13 +206,13 @@ public final class Fence {
         }
     }
 
-    void lockAndCheck(Connection connection, Grant grant, boolean joined) throws SQLException {
+    void join(Connection connection, Grant grant) throws SQLException {
         checkGrant(grant);
         try {
             requireTransaction(connection);
             if (dialect == Dialect.POSTGRES) {
                 AdvisoryLocks.take(connection, table, grant);
-            } else if (joined) {
+            } else {
                 AdvisoryLocks.warnWithoutIdleTimeout(connection, dialect);
             }
             checkToken(connection, grant.name(), grant.token());
@@ -259,9 +266,11 @@ public final class Fence {
         // A larger token would fence out all future grants.
         Arguments.require(token > 0 && token < 1L << 53, "token must be 1 to 2^53-1", token);
         requireTransaction(connection);
-        boolean accepted = dialect == Dialect.MYSQL
-                ? recordMysql(connection, resource, token)
-                : record(connection, resource, token);
+        requireAccepted(resource, token, dialect == Dialect.MYSQL
+                ? recordMysql(connection, resource, token) : record(connection, resource, token));
+    }
+
+    private static void requireAccepted(String resource, long token, boolean accepted) {
         if (!accepted) {
             throw new StaleTokenException(
                     "stale token " + token + " for " + resource + ": a higher token was already accepted");
@@ -340,24 +349,14 @@ public final class Fence {
             timeouts = new SqlTimeouts(connection, dialect);
         }
 
-        /** The marker is a savepoint, or in PostgreSQL a local setting. It exists only until its transaction ends. */
-        void setMarker() throws SQLException {
-            if (dialect == Dialect.POSTGRES) {
-                return; // SqlTimeouts.limitStatements has set it
-            }
-            try (Statement statement = connection.createStatement()) {
-                statement.execute("SAVEPOINT mortise_fenced");
-            }
-        }
-
-        /** Reports whether the transaction of setMarker is still open. It can be asked only once. */
+        /** Reports, only once, whether the check's savepoint or PostgreSQL's local setting still exists. */
         boolean hasMarker() throws SQLException {
-            try (Statement statement = connection.createStatement()) {
-                if (dialect == Dialect.POSTGRES) {
-                    ResultSet setting = queryRow(statement, "SELECT current_setting('mortise.fenced', true)");
-                    return "set".equals(setting.getString(1));
-                }
-                statement.execute("RELEASE SAVEPOINT mortise_fenced");
+            if (dialect == Dialect.POSTGRES) {
+                return AdvisoryLocks.execute(connection,
+                        "SELECT 1 WHERE current_setting('mortise.fenced', true) = 'set'");
+            }
+            try {
+                AdvisoryLocks.execute(connection, "RELEASE SAVEPOINT mortise_fenced");
                 return true;
             } catch (SQLException e) {
                 if (e.toString().contains("mortise_fenced")) {

@@ -23,7 +23,7 @@ public final class HibernateFence {
      * @throws IllegalStateException if the entity manager has no transaction
      */
     public static void check(Fence fence, EntityManager manager, Grant grant) {
-        check(manager, connection -> fence.lockAndCheck(connection, grant, true));
+        check(manager, connection -> fence.join(connection, grant));
     }
 
     /** Is like {@link #check(Fence, EntityManager, Grant)}, but calls {@link Fence#check(Connection, Grants)}. */

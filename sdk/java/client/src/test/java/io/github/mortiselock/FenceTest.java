@@ -92,7 +92,7 @@ class FenceTest extends ServerTest {
     }
 
     @Test
-    void transactionAddsFiveStatementsInPostgres() throws Exception {
+    void transactionAddsTwoStatementsInPostgres() throws Exception {
         open(Dialect.POSTGRES, "statements");
         AtomicLong statements = new AtomicLong();
         try (Connection connection = source.getConnection()) {
@@ -104,7 +104,7 @@ class FenceTest extends ServerTest {
             });
             fence.transaction(lend(counting), client.lock("fence/statements"), unused -> 0);
         }
-        assertEquals(5, statements.get());
+        assertEquals(2, statements.get());
     }
 
     @ParameterizedTest
