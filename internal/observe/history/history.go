@@ -104,7 +104,7 @@ func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
 		baselines[n.Node] = newBaseline(n)
 	}
 	r.baselines = baselines
-	s.ratesUnknown = 2*measured < len(st.Nodes)
+	s.ratesUnknown = 2*measured <= len(st.Nodes) // either half of the nodes may lead any shard
 	s.afterGap = len(r.samples) > 0 && s.unixMS-r.samples[len(r.samples)-1].unixMS > maxPeriod.Milliseconds()
 	s.failureRate = r.addGateways(st.Gateways)
 

@@ -178,3 +178,25 @@ func TestPauseLeavesRatesUnknown(t *testing.T) {
 		t.Errorf("the response covers %v, want three intervals", got)
 	}
 }
+
+// The half that does not respond may lead any of the shards.
+func TestRatesNeedAMajorityOfNodes(t *testing.T) {
+	for responding, want := range map[uint64]bool{2: true, 3: false} {
+		var r Ring
+		for tick := range time.Duration(2) {
+			st := status()
+			for id := range uint64(4) {
+				n := new(placementv1.NodeStatus)
+				if tick == 0 || id < responding {
+					n = report(time.Hour+tick*interval, 1, uint64(tick)*5)
+				}
+				n.Node, st.Nodes = id, append(st.Nodes, n)
+			}
+			r.Add(start.Add(tick*interval), st)
+		}
+		p := r.Query(start.Add(interval), nil, &placementv1.GetHistoryRequest{}).Points[1]
+		if p.RatesUnknown != want {
+			t.Errorf("%d of 4 nodes respond: rates_unknown is %v, want %v", responding, p.RatesUnknown, want)
+		}
+	}
+}

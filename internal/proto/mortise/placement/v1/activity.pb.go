@@ -568,8 +568,8 @@ type HistoryPoint struct {
 	FailureRate float64 `protobuf:"fixed64,10,opt,name=failure_rate,json=failureRate,proto3" json:"failure_rate,omitempty"`
 	// Unset unless a node was requested and responded in this period.
 	Node *NodePoint `protobuf:"bytes,11,opt,name=node,proto3" json:"node,omitempty"`
-	// Most nodes did not respond, or had no recent report to compare with. The rates of acquires and the latencies
-	// are then 0, and failure_rate and the point's column of the heat map are lower bounds.
+	// At least half of the nodes did not respond, or had no recent report to compare with. The rates of acquires and the
+	// latencies are then 0, and failure_rate and the point's column of the heat map are lower bounds.
 	RatesUnknown bool `protobuf:"varint,12,opt,name=rates_unknown,json=ratesUnknown,proto3" json:"rates_unknown,omitempty"`
 	// The node that keeps the history took no samples for a part of the period, for example because it was paused.
 	AfterGap      bool `protobuf:"varint,13,opt,name=after_gap,json=afterGap,proto3" json:"after_gap,omitempty"`
