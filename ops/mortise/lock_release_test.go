@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // A forced release of an unknown fencing token fails before the prompt and lists the current tokens.
@@ -36,5 +37,31 @@ func TestReleaseNamesTokens(t *testing.T) {
 		strings.Fields("lock release --force --reason x --yes --token 1876543210987654 job/1")...); s.err == nil ||
 		s.err.Next != "mortise lock show job/1" {
 		t.Errorf("releasing an ended hold: got %v, want an error that suggests lock show", s.err)
+	}
+}
+
+// Only the server knows whether a token belongs to a holder that the description omits.
+func TestReleaseOfAnOmittedHolder(t *testing.T) {
+	for _, c := range []struct {
+		flag  string
+		token uint64
+		want  string // empty for an error
+	}{
+		{"--token 5", 5, "held by the holder with token 5"},
+		{"--token 1876543210987654", 1876543210987654, ""}, // the server has no such hold
+		{"", 9, "and leave 24 more holds"},
+	} {
+		f := &fakeCluster{state: &lockv1.DescribeResponse{
+			Name: "x", Holders: []*lockv1.Holder{{Client: "listed", Token: 9}}, HoldersOmitted: 24,
+		}}
+		s := run(t, serveFake(t, f), strings.Fields("lock release --force --reason r --yes x "+c.flag)...)
+		if len(f.ended) != 1 || f.ended[0].GetToken() != c.token {
+			t.Errorf("%q: got the requests %v, want one with token %d", c.flag, f.ended, c.token)
+		}
+		fails := c.want == ""
+		if (s.err != nil) != fails || strings.Contains(s.errs, "released 1 hold of x") == fails ||
+			!strings.Contains(s.errs, c.want) {
+			t.Errorf("%q: got %v and %q, want %q", c.flag, s.err, s.errs, c.want)
+		}
 	}
 }
