@@ -32,7 +32,7 @@ func TestPagesExplainState(t *testing.T) {
 		{"locks", responses{"List": &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{minHold}}},
 			[]string{"minimum hold of payouts"}},
 		{"lock?name=x", responses{"Describe": paused},
-			[]string{">Paused<", "limit 0, from the setting x* in the file of team search", "passed the limit 4"}},
+			[]string{">Paused<", "limit 0, from the setting x*, which team search owns", "passed the limit 4"}},
 		{"locks", responses{"List": &lockv1.ListResponse{Locks: []*lockv1.DescribeResponse{paused}}},
 			[]string{"paused by the limit of x*"}},
 		{"release?name=x&token=7", responses{"Describe": minHold}, []string{"of payouts", "The work may run again"}},

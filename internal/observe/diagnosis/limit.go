@@ -19,11 +19,11 @@ func DescribeLimit(l *lockv1.DescribeResponse) string {
 	case s == nil:
 		text = fmt.Sprintf("limit %d, not from a setting", l.Limit)
 	default:
-		origin := ""
-		if s.Team != "" {
-			origin = " in the file of team " + s.Team
+		owner := ""
+		if s.Team != "" { // an admin may have overridden the value in the team's file
+			owner = ", which team " + s.Team + " owns"
 		}
-		text = fmt.Sprintf("limit %d, from the setting %s%s", s.Limit, s.Pattern, origin)
+		text = fmt.Sprintf("limit %d, from the setting %s%s", s.Limit, s.Pattern, owner)
 		if inUse && l.Limit != s.Limit {
 			text += fmt.Sprintf(" (about to replace %d)", l.Limit)
 		}

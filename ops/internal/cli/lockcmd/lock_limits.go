@@ -28,6 +28,8 @@ func newLockLimits(a app) *cobra.Command {
 			`Lists the limits that team files and 'mortise lock set-limit' have set, under the
 prefixes that you may read. A limit that was set with the verb force is inactive while
 the limit of a team covers it. 'mortise lock show NAME' shows which limit a lock has.
+A team remains the OWNER of a limit whose value an admin has overridden. 'mortise
+settings history' shows who set a value.
 ` + cli.ExitCodes(69, 77),
 	}
 	return a.Listing(c, func(ctx context.Context, _ []string) error {
@@ -39,24 +41,25 @@ the limit of a team covers it. 'mortise lock show NAME' shows which limit a lock
 			a.Logf("the meta shard's leader is unreachable; the list may be out of date")
 		}
 		var rows []limitRow
-		table := cli.NewTable("PATTERN LIMIT SOURCE STATE")
+		table := cli.NewTable("PATTERN LIMIT OWNER STATE")
 		for _, s := range r.Limits {
 			row := limitRow{s.Limit.Pattern, s.Limit.Permits, s.Team, s.Limit.Forced, s.CoveredBy == "", s.CoveredBy}
 			rows = append(rows, row)
-			table.Add(row.Pattern, row.Limit, row.source(), row.state())
+			table.Add(row.Pattern, row.Limit, row.owner(), row.state())
 		}
 		return a.Print(cli.Object{"limits": rows}, table)
 	})
 }
 
-func (r limitRow) source() string {
+// owner does not say who set the value, because a team keeps its limit when an admin overrides the value.
+func (r limitRow) owner() string {
 	switch {
 	case r.Team != "":
 		return "team " + r.Team
 	case r.Forced:
-		return "set by hand (force)"
+		return "none (force)"
 	}
-	return "set by hand"
+	return "none"
 }
 
 func (r limitRow) state() string {

@@ -85,7 +85,7 @@ func (c testCluster) limitOutlastsIdleLock(t *testing.T) {
 func (c testCluster) limitPausesIdleName(t *testing.T) {
 	c.run(t, setLimit+"export/* 4", 0, "is now 4 for each name")
 	c.run(t, setLimit+"export/acme 0", 0, "to resume, run: mortise lock unset-limit --reason TEXT export/acme")
-	e2e.RequireMatch(t, c.stdout(t, "lock limits"), `export/acme +0 +set by hand +paused`)
+	e2e.RequireMatch(t, c.stdout(t, "lock limits"), `export/acme +0 +none +paused`)
 	awaitGrant := c.enqueue(t, "export/acme")
 	c.wantGrants(t, "export/other", 4)
 	c.run(t, unsetLimit+"export/acme", 0, "the limit 4 of export/* applies")
@@ -152,6 +152,9 @@ func (c testCluster) forceAndFile(t *testing.T) {
 	}
 
 	c.run(t, setLimit+"payouts/jobs/* 3", 0, "belongs to the team jobs")
+	// The team still owns the limit, but its file has another value.
+	e2e.RequireMatch(t, c.stdout(t, "lock limits"), `(?s)LIMIT +OWNER .*payouts/jobs/\* +3 +team jobs +active`)
+	c.run(t, "lock show payouts/jobs/b", 66, "limit 3, from the setting payouts/jobs/*, which team jobs owns")
 	c.run(t, "team apply --yes "+file, 0, "is in force")
 	c.wantGrants(t, "payouts/jobs/b", 2)
 	c.run(t, "team rm --yes jobs", 0, "will apply again")
