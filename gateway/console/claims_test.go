@@ -76,6 +76,23 @@ func TestLockPagesClaimOnlyWhatTheyKnow(t *testing.T) {
 	})
 }
 
+func TestHealthyMentionsFindings(t *testing.T) {
+	withFreeBytes := func(free uint64) responses {
+		st := statusWithout(t)
+		st.Health.State, st.Health.Summary = placementv1.HealthState_HEALTH_STATE_HEALTHY, "healthy"
+		st.Nodes[0].DiskFreeBytes = free
+		return responses{"ClusterStatus": st}
+	}
+	paused := withFreeBytes(1 << 30)
+	paused["ClusterStatus"].(*placementv1.ClusterStatusResponse).Health.Summary = "healthy; the balancer is paused"
+	checkClaims(t, []claimCase{
+		{"longer summary", "", paused, "<p>the balancer is paused; 1 finding needs attention</p>", ""},
+		{"finding", "", withFreeBytes(1 << 30), "healthy</strong> <p>1 finding needs attention</p>", ""},
+		{"no finding", "", withFreeBytes(90 << 30), "healthy</strong>", "attention"},
+		{"outage", "", responses{"ClusterStatus": statusWithout(t, 2)}, "unavailable</strong>", "attention"},
+	})
+}
+
 func TestLossesSayWhatIsMissing(t *testing.T) {
 	lock := &lockv1.DescribeResponse{Name: "a/1"}
 	unnamed := responses{"Describe": lock, "ListLosses": &placementv1.ListLossesResponse{

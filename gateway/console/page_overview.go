@@ -1,6 +1,8 @@
 package console
 
 import (
+	"strings"
+
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -25,6 +27,17 @@ func (v *visit) overview() {
 		d.Value, d.Findings = state, diagnosis.Findings(state)
 	}
 	v.render(page{Template: "overview", Section: "overview", Title: "Overview", Data: d})
+}
+
+// Summary returns the text below the cluster's state. The summary of a cluster that is not healthy names its problems.
+func (d *overviewData) Summary() string {
+	h := d.Value.Cluster.Health
+	text := h.Summary
+	if h.State == placementv1.HealthState_HEALTH_STATE_HEALTHY && len(d.Findings) > 0 {
+		text += "; " + diagnosis.NeedAttention(len(d.Findings))
+	}
+	// The state is already shown, but a healthy cluster's summary can continue, as with a paused balancer.
+	return strings.TrimPrefix(strings.TrimPrefix(text, "healthy"), "; ")
 }
 
 // NodesUp returns the number of nodes that respond.

@@ -255,3 +255,11 @@ func ShellQuote(s string) string {
 	}
 	return "'" + strings.NewReplacer("'", `'\''`, `\`, `'\\'`).Replace(s) + "'"
 }
+
+// NeedAttention returns the remark that accompanies the state of a healthy cluster with findings. count is positive.
+func NeedAttention(count int) string {
+	if count == 1 {
+		return "1 finding needs attention"
+	}
+	return fmt.Sprintf("%d findings need attention", count)
+}

@@ -104,10 +104,7 @@ func leftToDo(st *placementv1.ClusterStatusResponse, found []finding) (remark, l
 	if !isHealthy(st) || len(found) == 0 {
 		return "", ""
 	}
-	remark = "; 1 finding needs attention"
-	if len(found) > 1 {
-		remark = fmt.Sprintf("; %d findings need attention", len(found))
-	}
+	remark = "; " + diagnosis.NeedAttention(len(found))
 	for _, f := range found {
 		lines += fmt.Sprintf("%v: %s\n", f.Severity, f.Cause)
 	}
