@@ -76,6 +76,35 @@ func TestLockPagesClaimOnlyWhatTheyKnow(t *testing.T) {
 	})
 }
 
+func TestFullListsSayWhatMayBeMissing(t *testing.T) {
+	pools := func(n int) responses {
+		l := &lockv1.DescribeResponse{Name: "x", Pools: slices.Repeat([]*lockv1.Pool{{Turn: "turn"}}, n)}
+		return responses{"Describe": l}
+	}
+	holds := func(session string, omitted uint32) responses {
+		return listOf(&lockv1.DescribeResponse{
+			Name: "x", Holders: slices.Repeat([]*lockv1.Holder{{Session: session, Token: 1}}, 16),
+			HoldersOmitted: omitted, Waiters: 1, Queue: []*lockv1.Waiter{{Session: "a"}},
+		})
+	}
+	waits := func(total uint64) responses {
+		return listOf(&lockv1.DescribeResponse{
+			Name: "x", Waiters: total, Queue: slices.Repeat([]*lockv1.Waiter{{Session: "a"}}, 16),
+		})
+	}
+	const more = "may have more"
+	checkClaims(t, []claimCase{
+		{"16 pools", "lock?name=x", pools(16), "More pools may wait", "No client waits"},
+		{"waiters of 16 pools", "lock?name=x", pools(16), "<small>or more</small></b>Waiters", ""},
+		{"15 pools", "lock?name=x", pools(15), "", "More pools"},
+		{"17 holds", "sessions?id=a", holds("a", 1), more, ""},
+		{"16 holds", "sessions?id=a", holds("a", 0), "", more},
+		{"holds of another session", "sessions?id=a", holds("b", 1), "", more},
+		{"17 waits", "sessions?id=a", waits(17), more, ""},
+		{"16 waits", "sessions?id=a", waits(16), "", more},
+	})
+}
+
 func TestHealthyMentionsFindings(t *testing.T) {
 	withFreeBytes := func(free uint64) responses {
 		st := statusWithout(t)

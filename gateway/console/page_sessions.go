@@ -19,6 +19,8 @@ type sessionData struct {
 	ID       string
 	Paged    bool
 	Acquires []diagnosis.Acquire
+	// Truncated names the locks of which Acquires may omit holds or waits.
+	Truncated []string
 	// Info is nil for a tenant, who may not list sessions.
 	Info *result[*lockv1.ListSessionsResponse]
 }
@@ -39,6 +41,7 @@ func (v *visit) session(id string) {
 		}
 	}
 	d.Acquires = diagnosis.Acquires(strings.ToLower(id), d.Value.GetLocks())
+	d.Truncated = diagnosis.TruncatedLocks(strings.ToLower(id), d.Value.GetLocks())
 	v.render(page{Template: "session", Section: "sessions", Title: "Session", Data: d})
 }
 

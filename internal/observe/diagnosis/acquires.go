@@ -1,6 +1,9 @@
 package diagnosis
 
-import lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+import (
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
 
 // Acquire is a hold or a wait of one session.
 type Acquire struct {
@@ -45,4 +48,19 @@ func Acquires(session string, locks []*lockv1.DescribeResponse) []Acquire {
 		}
 	}
 	return append(waits, holds...)
+}
+
+// TruncatedLocks returns the names of the locks in which Acquires may omit holds or waits of the session. A List has at
+// most shard.MaxHoldersShown of each for a lock, and does not say whose the others are.
+func TruncatedLocks(session string, locks []*lockv1.DescribeResponse) (names []string) {
+	const full = shard.MaxHoldersShown
+	for _, l := range locks {
+		// The holders are either all the session's own, or none of them is.
+		holds := len(l.Holders) >= full && l.Holders[0].Session == session && l.HoldersOmitted > 0
+		waits := len(l.Queue) >= full && l.Waiters > uint64(len(l.Queue))
+		if holds || waits {
+			names = append(names, l.Name)
+		}
+	}
+	return names
 }

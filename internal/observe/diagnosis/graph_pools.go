@@ -63,11 +63,12 @@ func (g *Graph) awaited(l *lockv1.DescribeResponse) ([]*lockv1.DescribeResponse,
 	return []*lockv1.DescribeResponse{l}, nil
 }
 
-// hasUnknownPool reports whether a lock of the graph lists a pool whose turn is missing. One of the lock's waiters may
-// then be the first caller of that pool.
+// hasUnknownPool reports whether a lock of the graph may omit a pool, or lists a pool whose turn is missing. One of the
+// lock's waiters may then be the first caller of that pool.
 func (g *Graph) hasUnknownPool(name string) bool {
 	i, _ := slices.BinarySearchFunc(g.locks, name, func(l *lockv1.DescribeResponse, name string) int {
 		return strings.Compare(l.Name, name)
 	})
-	return slices.ContainsFunc(g.locks[i].Pools, func(p *lockv1.Pool) bool { return g.pools[p.Turn] == nil })
+	return mayOmitPools(g.locks[i]) ||
+		slices.ContainsFunc(g.locks[i].Pools, func(p *lockv1.Pool) bool { return g.pools[p.Turn] == nil })
 }

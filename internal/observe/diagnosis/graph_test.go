@@ -185,3 +185,20 @@ func TestDeadlocksBoundsItsWork(t *testing.T) {
 		}
 	}
 }
+
+// A waiter of a lock with a full list of pools may be the first caller of an omitted pool.
+func TestFullListOfPools(t *testing.T) {
+	for pools, want := range map[int]bool{15: false, 16: true} {
+		locks := parseLocks("x: a < b; y: b < a")
+		for i := range pools {
+			name := fmt.Sprintf("x#pool-%016x-turn", i)
+			locks[0].Pools = append(locks[0].Pools, &lockv1.Pool{Turn: name, Size: 2, Count: 1})
+			locks = append(locks, &lockv1.DescribeResponse{Name: name})
+		}
+		g := NewGraph(locks, 0, 0)
+		d, _ := g.Deadlocks()
+		if g.Incomplete != want || len(d) != 1 || (d[0].Suspected != "") != want {
+			t.Errorf("%d pools: incomplete is %v, with the deadlocks %v", pools, g.Incomplete, d)
+		}
+	}
+}

@@ -77,7 +77,8 @@ listed in order. Exits with 66 if the lock is free.
 			return err
 		}
 		free := checkInUse(root, mortise.Strict)
-		if free != nil && demand.Pools == nil { // a pool that needs several names also waits for a free name
+		pooled := demand.Pools != nil || demand.Truncated
+		if free != nil && !pooled { // a pool that needs several names also waits for a free name
 			if limit := diagnosis.DescribeLimit(root); limit != "" {
 				a.Logf("%s", limit)
 			}
@@ -88,7 +89,11 @@ listed in order. Exits with 66 if the lock is free.
 			return err
 		}
 		steps, truncated := g.Why(root)
-		text := root.Name + " has " + cli.Plural(demand.Total, "waiter")
+		has := " has "
+		if demand.Truncated {
+			has = " has at least "
+		}
+		text := root.Name + has + cli.Plural(demand.Total, "waiter")
 		if demand.Partial {
 			text += ", besides unknown callers of a pool"
 		}
@@ -116,13 +121,13 @@ listed in order. Exits with 66 if the lock is free.
 			a.Logf("output truncated at %d steps", len(steps))
 		}
 		sections := []any{text}
-		if demand.Pools != nil {
+		if pooled {
 			sections = append(sections, queueSections(root, demand)...)
 		}
 		return cmp.Or(a.Print(cli.Object{
 			"name": root.Name, "waiters": demand.Total, "pools": demand.Pools, "steps": steps,
 			"limit": root.Limit, "limit_setting": root.LimitSetting, "permits_held": root.PermitsHeld,
-			"incomplete": g.Incomplete || truncated || demand.Partial,
+			"incomplete": g.Incomplete || truncated || demand.Partial || demand.Truncated,
 		}, sections...), free)
 	})
 }

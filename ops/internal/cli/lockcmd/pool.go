@@ -32,6 +32,9 @@ func waitersCell(d diagnosis.Demand) string {
 	if d.Partial {
 		return fmt.Sprint(d.Total, "+pool")
 	}
+	if d.Truncated {
+		return fmt.Sprint(d.Total, "+")
+	}
 	return fmt.Sprint(d.Total)
 }
 
@@ -68,6 +71,9 @@ func poolSections(d diagnosis.Demand) (sections []any) {
 			text += fmt.Sprintf("and %d more", more)
 		}
 		sections = append(sections, text)
+	}
+	if d.Truncated {
+		sections = append(sections, "more pools may wait for this lock: its list of pools is full")
 	}
 	return sections
 }

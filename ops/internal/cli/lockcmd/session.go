@@ -169,6 +169,11 @@ Exits with 66 if the session has none in the locks that you may read.
 		var rows []row
 		var client string
 		d := a.checkListing(r.NextPageToken != "", r.UnreachableShards, fmt.Sprint(maxPage, " locks; use --prefix"))
+		if names := diagnosis.TruncatedLocks(q.Session, r.Locks); len(names) > 0 {
+			d["truncated"] = true
+			a.Logf("output truncated at %d holds and %[1]d waits of a lock; the session may have more in %s",
+				shard.MaxHoldersShown, strings.Join(names, ", "))
+		}
 		t := cli.NewTable("LOCK STATE FOR MODE TOKEN HELD-BY WAITERS")
 		for _, x := range diagnosis.Acquires(q.Session, r.Locks) {
 			state := "waits"

@@ -306,3 +306,26 @@ func TestPoolOnOldServersNamesTheRemedy(t *testing.T) {
 		e2e.RequireMatch(t, output(t, env, "lock run --try a b -- true")(), "^exit 0$")
 	}
 }
+
+// The servers cut these lists without a mark, so this test also checks that the readers know the servers' bounds.
+func TestFullListsSayWhatMayBeMissing(t *testing.T) {
+	names, job := poolOf("crowded/", 18), openJob(t, "job")
+	e2e.Must(openOther(t).LockAll(t.Context(), names))(t)
+	for _, name := range names[1:] {
+		waitInPool(t, job, []string{names[0], name}, 1)
+	}
+	const notice = "ore pools may wait for this lock"
+	awaitText(t, sharedOutput(t, "lock show crowded/1"), `someone +\d+ +\S+ +16\+ .*`+notice)
+	awaitText(t, sharedOutput(t, "lock why crowded/1"), "has at least 16 waiters.*"+notice)
+	awaitText(t, sharedOutput(t, "lock why -o json crowded/1"), `"incomplete": true`)
+	awaitText(t, consolePage(t, "lock?name=crowded/1"), notice)
+
+	reader := openJob(t, "reader")
+	for range 17 {
+		e2e.Must(reader.RLock(t.Context(), "much-read"))(t)
+	}
+	session := regexp.MustCompile(`\b\w{32}\b`).FindString(sharedOutput(t, "lock show much-read")())
+	awaitText(t, sharedOutput(t, "session show "+session), "the session may have more in much-read")
+	awaitText(t, sharedOutput(t, "session show -o json "+session), `"truncated": true`)
+	awaitText(t, consolePage(t, "sessions?id="+session), "may have more in.*much-read")
+}
