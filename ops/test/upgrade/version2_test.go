@@ -67,13 +67,15 @@ func (e *era) withNonce(n uint64) *lockv1.AcquireRequest {
 	return &lockv1.AcquireRequest{SessionId: e.Sessions[original], Seq: n, Nonce: n, Name: e.lock(original)}
 }
 
-// checkVersion2 checks the era's nonce, its team, the history of the settings, and the values of the reservations.
+// checkVersion2 checks the era's nonce, its team, the history of the settings, and the values of the reservations. It
+// renews the session with the nonce, because a test can outlast the longest TTL.
 func (c *testCluster) checkVersion2(e *era) {
 	c.T.Helper()
 	r, err := call(c, c.locksAt(c.GRPC).Acquire, e.validToken(), e.withNonce(2))
 	if reason.FromError(err) != reason.SessionCopied {
 		c.T.Fatalf("an acquire with another nonce: got %v, %v; want %s", r, err, reason.SessionCopied)
 	}
+	mustCall(c, c.locksAt(c.GRPC).KeepAlive, e, &lockv1.KeepAliveRequest{SessionId: e.Sessions[original]})
 	m, want := c.latestMap(), c.past.Map
 	if m.ChangesSince != want.ChangesSince || m.AdminsVersion != want.AdminsVersion {
 		c.T.Fatalf("the bounds of the history have changed:\n got %v\nwant %v", m, want)
