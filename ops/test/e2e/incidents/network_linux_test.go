@@ -233,7 +233,9 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		}
 		defer write(c.CA.Cert)
 		write(slices.Concat(c.CA.Cert, e2e.Must(certauth.NewCA("old", 10*time.Minute))(t).Cert))
-		awaitCauses(t, c, n2, "^certificate-due: .*tls.ca_file of node n3 expires in .*Rotate the CA")
+		awaitCauses(t, c, n2, "^certificate-due: .*tls.ca_file of node n3 expires in .*Rotate the CA",
+			`^setting-differs: .* tls.ca_file .*"old".* on node n3; `,
+			`^setting-differs: .* tls.client_ca_file .*"old".* on node n3; `)
 	})
 	stage("invalid certificate file", func(t *testing.T) {
 		defer c.IssueNode(n3.Name)
