@@ -3,6 +3,8 @@ package rpc
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"unicode/utf8"
 
 	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -25,7 +27,7 @@ const decodedMessageBytes = 96
 // bytes on the wire and about a hundred in memory, and gRPC decodes a request before any interceptor can reject it.
 type boundedCodec struct{ codec.Codec }
 
-func (boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
+func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	measured, ok := v.(*Measured)
 	if ok {
 		measured.Report(data.Len())
@@ -37,31 +39,26 @@ func (boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	}
 	buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buf.Free()
-	if buf.Len() > 2*freeMessages {
-		limit := freeMessages + buf.Len()/bytesPerMessage
-		nested := limit - chargeMessages(buf.ReadOnlyData(), m.ProtoReflect().Descriptor(), limit)
-		if nested > limit {
-			return fmt.Errorf("a request of %d bytes must have at most %d nested messages", buf.Len(), limit)
-		}
-		if measured != nil && measured.Reserve != nil && !measured.Reserve(buf.Len()+nested*decodedMessageBytes) {
-			return errors.New("the server has no memory for the request")
-		}
+	limit := freeMessages + buf.Len()/bytesPerMessage
+	scan := scanner{limit: limit}
+	scan.message(buf.ReadOnlyData(), m.ProtoReflect().Descriptor())
+	if scan.nested > limit {
+		return fmt.Errorf("a request of %d bytes must have at most %d nested messages", buf.Len(), limit)
 	}
+	if buf.Len() > 2*freeMessages && measured != nil && measured.Reserve != nil &&
+		!measured.Reserve(buf.Len()+scan.nested*decodedMessageBytes) {
+		return errors.New("the server has no memory for the request")
+	}
+	if !scan.irregular {
+		return c.Codec.Unmarshal(mem.BufferSlice{buf}, m)
+	}
+	err := proto.Unmarshal(buf.ReadOnlyData(), m)
 	switch m.(type) {
 	case *lockv1.StreamRequest, *lockv1.AcquireRequest, *lockv1.ReleaseRequest:
-		return decodeKnown(buf.ReadOnlyData(), m)
+		// The inbox does not charge for unknown fields. Those among the options of an acquire remain, because the
+		// gateway must reject an option that it cannot honour.
+		discardUnknown(m.ProtoReflect())
 	}
-	return proto.Unmarshal(buf.ReadOnlyData(), m)
-}
-
-// decodeKnown discards unknown fields, for which the inbox does not charge. It keeps those among the options of an
-// acquire, because the gateway must reject an option that it cannot honour.
-func decodeKnown(b []byte, m proto.Message) error {
-	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(b, m); err != nil || proto.Size(m) == len(b) {
-		return err
-	}
-	err := proto.Unmarshal(b, m) // the first pass may have discarded a field
-	discardUnknown(m.ProtoReflect())
 	return err
 }
 
@@ -85,24 +82,49 @@ func discardUnknown(m protoreflect.Message) {
 	}
 }
 
-// chargeMessages subtracts the number of nested messages in b from budget, and stops once the result is negative. It
-// also stops at malformed input, as the decoder will.
-func chargeMessages(b []byte, desc protoreflect.MessageDescriptor, budget int) int {
-	for len(b) > 0 && budget >= 0 {
-		number, typ, tagLen := protowire.ConsumeTag(b)
-		if tagLen < 0 {
-			break
+// A scanner examines the encoding of a request before it is decoded.
+type scanner struct {
+	nested, limit int // the scan stops once the nested messages exceed the limit
+	// irregular is set unless all fields are known, well formed, and strings of UTF-8, messages or single varints. The
+	// generated decoder is lenient with other input: it accepts invalid UTF-8, and keys that overrun a map's entry.
+	irregular bool
+}
+
+// message scans b up to any malformed field, at which the library's decoder stops too.
+func (s *scanner) message(b []byte, desc protoreflect.MessageDescriptor) {
+	fields := desc.Fields()
+	for len(b) > 0 && s.nested <= s.limit {
+		number, typ, n := protowire.ConsumeTag(b)
+		if n >= 0 {
+			b = b[n:]
+			n = protowire.ConsumeFieldValue(number, typ, b)
 		}
-		valueLen := protowire.ConsumeFieldValue(number, typ, b[tagLen:])
-		if valueLen < 0 {
-			break
+		if n < 0 {
+			s.irregular = true
+			return
 		}
-		field := desc.Fields().ByNumber(number)
-		if typ == protowire.BytesType && field != nil && field.Message() != nil {
-			nested, _ := protowire.ConsumeBytes(b[tagLen:])
-			budget = chargeMessages(nested, field.Message(), budget-1)
+		var kind protoreflect.Kind
+		field := fields.ByNumber(number)
+		if field != nil {
+			kind = field.Kind()
 		}
-		b = b[tagLen+valueLen:]
+		switch {
+		case typ == protowire.VarintType && slices.Contains(varintKinds, kind):
+		case typ == protowire.BytesType && kind == protoreflect.StringKind:
+			text, _ := protowire.ConsumeBytes(b)
+			s.irregular = s.irregular || !utf8.Valid(text)
+		case typ == protowire.BytesType && kind == protoreflect.MessageKind:
+			content, _ := protowire.ConsumeBytes(b)
+			s.nested++
+			s.message(content, field.Message())
+		default:
+			s.irregular = true
+		}
+		b = b[n:]
 	}
-	return budget
+}
+
+// varintKinds are the kinds of numbers in the requests of the client API.
+var varintKinds = []protoreflect.Kind{
+	protoreflect.Uint64Kind, protoreflect.BoolKind, protoreflect.EnumKind, protoreflect.Uint32Kind,
 }

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -61,4 +63,37 @@ func TestFramesAgreeWithTheLibrary(t *testing.T) {
 			t.Errorf("size %d: the codec decoded another message: %v", size, err)
 		}
 	}
+}
+
+// A key that overruns its entry could overlap many others, and so take memory quadratic in the size of the frame.
+var overrunningKey = []byte{0x0a, 12, 0x22, 10, 0x1a, 2, 0x0a, 6, 0x0a, 4, 'a', 'b', 'c', 'd'}
+
+// FuzzClientFrame requires that the choice of the decoder changes no result.
+func FuzzClientFrame(f *testing.F) {
+	for _, request := range []proto.Message{
+		&lockv1.AcquireRequest{Name: "name", WaitMs: new(uint64(1)), Options: &lockv1.HoldOptions{Value: "v"}},
+		&lockv1.KeepAliveRequest{Tags: map[string]uint64{"tag": 1}, Holds: []*lockv1.HoldRef{{Name: "a", Token: 1}}},
+		&lockv1.CloseSessionRequest{Tags: []string{"tag"}},
+	} {
+		call := lockv1.NewCall(request)
+		b, _ := proto.Marshal(&lockv1.StreamRequest{Calls: []*lockv1.Call{call, call}})
+		f.Add(b)
+		for i := range b { // invalid UTF-8 in each string, and a wrong type or length of each field
+			for _, change := range []byte{0x80, 2, 1} {
+				changed := slices.Clone(b)
+				changed[i] ^= change
+				f.Add(changed)
+			}
+		}
+	}
+	f.Add(overrunningKey)
+	f.Add(append(protowire.AppendVarint(nil, 1<<35|0x0a), 0)) // the generated decoder truncates the field's number
+	f.Fuzz(func(t *testing.T, b []byte) {
+		got, want := new(lockv1.StreamRequest), new(lockv1.StreamRequest)
+		err, wantErr := decodeFromClient(b, got), proto.Unmarshal(b, want)
+		discardUnknown(want.ProtoReflect())
+		if len(b) <= freeMessages && (err == nil) != (wantErr == nil) || err == nil && !proto.Equal(got, want) {
+			t.Errorf("decoded %v, %v; the library decodes %v, %v", got, err, want, wantErr)
+		}
+	})
 }

@@ -3,9 +3,11 @@
 package upgrade
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -64,6 +66,13 @@ func (c *testCluster) startWithPast(binary string) {
 	eu3 := c.Server("eu3")
 	departed := c.NodeID(eu3)
 	c.discard(eu3)
+	// A driver that starts after the join of eu6 would not repair the meta shard until eu3 is dead.
+	c.eventually("the meta shard to have its lasting leader", func() error {
+		if s := c.Leaders()[0]; s == nil || s == eu3 || !strings.HasPrefix(s.Name, "eu") {
+			return errors.New("no running node of its home region leads")
+		}
+		return nil
+	})
 	c.Restart(c.addNodes(binary, "eu6")...)
 	c.awaitRemoval(departed)
 	c.addEra(logEra)
