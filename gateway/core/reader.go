@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 
+	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
@@ -125,7 +126,7 @@ func (r *Reader) Prepare(c *Call) {
 	if client == "" { // an Extend or a read is charged like the stream's other calls
 		client = r.latest.Client
 	}
-	c.reader, c.account, c.size = r, r.caller, proto.Size(c.Request)
+	c.reader, c.account, c.size = r, r.caller, codec.Size(c.Request)
 	if r.owner == 0 {
 		c.account = cmp.Or(client, r.caller)
 	}

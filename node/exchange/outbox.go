@@ -11,7 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -182,17 +181,17 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 	switch r.Response.GetResult().(type) {
 	case *nodev1.Response_Describe, *nodev1.Response_List, *nodev1.Response_ListRegistrations,
 		*nodev1.Response_HoldCheck, *nodev1.Response_FindFree:
-		size = overhead + proto.Size(r.Response)
+		size = overhead + r.Response.SizeVT()
 		return size, size > maxSmallBytes
 	case *nodev1.Response_ForceRelease, *nodev1.Response_TakeOver, *nodev1.Response_Close:
-		return overhead + proto.Size(r.Response), false
+		return overhead + r.Response.SizeVT(), false
 	}
 	a := r.Response.GetAcquire()
 	if g := a.GetGranted(); a != nil && (g == nil || g.Reservation != nil) || r.Response.GetFailure() != nil {
-		return overhead + proto.Size(r.Response), false // it may list holders and a value
+		return overhead + r.Response.SizeVT(), false // it may list holders and a value
 	}
 	for _, tag := range r.Renewed.GetTags() {
-		size += proto.Size(tag)
+		size += tag.SizeVT()
 	}
 	return overhead + size, size > maxSmallBytes
 }

@@ -3,14 +3,13 @@ package worker
 import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
-	"google.golang.org/protobuf/proto"
 )
 
 // requestOverhead is the least memory of a queued request, in bytes.
 const requestOverhead = 256
 
 // requestBytes estimates the memory of a queued request. q may be nil.
-func requestBytes(q *nodev1.Request) int { return requestOverhead + 2*proto.Size(q) }
+func requestBytes(q *nodev1.Request) int { return requestOverhead + 2*q.SizeVT() }
 
 // queueBudget divides the bytes of a queue among accounts. Requests that renew or free locks have their own pool, so
 // that no amount of other requests can crowd them out.

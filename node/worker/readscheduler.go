@@ -5,7 +5,6 @@ import (
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -90,7 +89,7 @@ func (x *scheduledRead) serve() (work int, done bool) {
 	work = 1 + budget - l.workLeft
 	for i := replies; i < len(l.out.Replies); i++ {
 		l.out.Replies[i].Account = x.req.Account
-		work += proto.Size(l.out.Replies[i].Response) / bytesPerRecord
+		work += l.out.Replies[i].Response.SizeVT() / bytesPerRecord
 	}
 	if done {
 		l.finishRead(&x.readItem)

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
 )
 
 type generated interface {
@@ -44,6 +45,14 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	defer buf.Free()
 	f.Reset()
 	return f.UnmarshalVT(buf.ReadOnlyData())
+}
+
+// Size is like proto.Size.
+func Size(m proto.Message) int {
+	if f, ok := m.(generated); ok {
+		return f.SizeVT()
+	}
+	return proto.Size(m)
 }
 
 // maxPooledBytes is the largest size class of gRPC's buffer pool below 1 MiB, which it would use for a longer message.

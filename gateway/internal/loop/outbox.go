@@ -8,8 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/codec"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -55,9 +55,9 @@ func (o *outbox) init(pool *backlogPool, account string) {
 // replyBytes estimates the memory of a reply, which retains its request.
 func replyBytes(r *core.Reply) int {
 	bytes := smallReplyBytes + r.Call.Bytes
-	switch m := r.Response.(type) { // proto.Size is too slow for the frequent replies
+	switch m := r.Response.(type) { // the frequent replies are small
 	case nil:
-		return bytes + proto.Size(r.Failure)
+		return bytes + r.Failure.SizeVT()
 	case *lockv1.ReleaseResponse:
 		return bytes
 	case *lockv1.AcquireResponse:
@@ -65,7 +65,7 @@ func replyBytes(r *core.Reply) int {
 			return bytes
 		}
 	}
-	return bytes + proto.Size(r.Response)
+	return bytes + codec.Size(r.Response)
 }
 
 // settle charges the backlog to an account. It returns false if the backlog has grown beyond the account's share. The
