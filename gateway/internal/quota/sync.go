@@ -20,6 +20,9 @@ const (
 	ledgersPerRegion = 3
 	// syncTimeout bounds the wait for the first response to a report.
 	syncTimeout = 2 * time.Second
+	// failoverTime is the time after which other nodes are assumed to lead, and so to count, the shards of a silent
+	// node. Without this bound, one dead node would keep expired holds in the counts for ever.
+	failoverTime = 5 * time.Second
 )
 
 // Run exchanges usage reports with the nodes until ctx is done.
@@ -31,13 +34,13 @@ func (e *Enforcer) Run(ctx context.Context) {
 		var wg sync.WaitGroup
 		for _, q := range requests {
 			wg.Go(func() {
-				responses := e.broadcast(ctx, q)
+				responses, silent := e.broadcast(ctx, q)
 				if len(responses) == 0 {
 					e.syncErrors.Inc()
 				}
 				e.mu.Lock()
 				defer e.mu.Unlock()
-				e.meter.Sync(q, responses)
+				e.meter.Sync(q, responses, !silent.recently)
 			})
 		}
 		wg.Wait()
@@ -63,9 +66,50 @@ func recipients(m *placementv1.Map, q *nodev1.SyncUsageRequest) map[string]*node
 	return requests
 }
 
+// silence describes the nodes that did not answer a request.
+type silence struct {
+	nodes map[uint64]bool
+	// recently is set if one of the nodes has been silent for less than failoverTime.
+	recently bool
+}
+
+// hidesCounts reports whether a lock shard may have no leader among the nodes that answered.
+func (s silence) hidesCounts(m *placementv1.Map) bool {
+	return s.recently || slices.ContainsFunc(m.GetShards(), func(shard *placementv1.Shard) bool {
+		voters, silent := 0, 0
+		for _, r := range shard.Replicas {
+			if !r.Learner {
+				voters++
+				if s.nodes[r.Node] {
+					silent++
+				}
+			}
+		}
+		return len(shard.Owns) > 0 && 2*silent >= voters
+	})
+}
+
+// recordAnswers takes, for each node that was asked, whether it answered.
+func (e *Enforcer) recordAnswers(answered map[uint64]bool) silence {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	s, now := silence{nodes: map[uint64]bool{}}, e.now()
+	for node, ok := range answered {
+		if ok {
+			delete(e.silentSince, node)
+			continue
+		}
+		if _, known := e.silentSince[node]; !known {
+			e.silentSince[node] = now
+		}
+		s.nodes[node], s.recently = true, s.recently || now-e.silentSince[node] < failoverTime
+	}
+	return s
+}
+
 // broadcast sends q to its recipients and returns the responses. Once it has one, it waits for the others only until
 // SyncInterval has passed, so that an unresponsive node does not delay the next report.
-func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []*nodev1.SyncUsageResponse {
+func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) ([]*nodev1.SyncUsageResponse, silence) {
 	e.mu.Lock()
 	m := e.m
 	e.mu.Unlock()
@@ -74,43 +118,56 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	due := time.Now().Add(quota.SyncInterval)
-	results := make(chan *nodev1.SyncUsageResponse, len(requests))
+	type result struct {
+		node     uint64
+		response *nodev1.SyncUsageResponse
+	}
+	results := make(chan result, len(requests))
 	for _, n := range m.GetNodes() {
 		request := requests[n.Address]
 		if request == nil {
 			continue
 		}
 		go func() {
-			// The other nodes make up for a failure.
+			// The cause of a failure does not matter, only the missing response.
 			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(n)).SyncUsage(ctx, request)
-			results <- r
+			results <- result{n.Id, r}
 		}()
 	}
 	var responses []*nodev1.SyncUsageResponse
+	answered := make(map[uint64]bool, len(requests))
 	for range requests {
-		if r := <-results; r != nil {
-			responses = append(responses, r)
+		r := <-results
+		answered[r.node] = r.response != nil
+		if r.response != nil {
+			responses = append(responses, r.response)
 			if len(responses) == 1 {
 				defer time.AfterFunc(time.Until(due), cancel).Stop()
 			}
 		}
 	}
-	return responses
+	return responses, e.recordAnswers(answered)
 }
 
-// Usage implements PlacementService.GetUsage.
+// Usage implements PlacementService.GetUsage. It leaves the holds and waiters unset if a shard may be uncounted.
 func (e *Enforcer) Usage(ctx context.Context, q *placementv1.GetUsageRequest) (*placementv1.GetUsageResponse, error) {
 	if q.Scope != quota.Client && q.Scope != quota.Prefix {
 		return nil, reason.Error(codes.InvalidArgument, reason.InvalidField, "scope must be CLIENT or PREFIX")
 	}
-	ledgers := e.broadcast(ctx, &nodev1.SyncUsageRequest{WantTraffic: true})
+	ledgers, _ := e.broadcast(ctx, &nodev1.SyncUsageRequest{WantTraffic: true})
 	if len(ledgers) == 0 {
 		return nil, reason.Error(codes.Unavailable, reason.NoLeader, "no node responded to the usage query")
 	}
 	e.mu.Lock()
-	table := e.meter.Table()
+	table, m := e.meter.Table(), e.m
 	e.mu.Unlock()
 	r := table.Busiest(q, ledgers)
-	quota.AddCounts(r.Usage, e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage)))
+	counts, silent := e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage))
+	quota.AddCounts(r.Usage, counts)
+	if silent.hidesCounts(m) {
+		for _, u := range r.Usage {
+			u.Holds, u.Waiters = nil, nil
+		}
+	}
 	return r, nil
 }

@@ -138,15 +138,19 @@ func (a *account) report(now time.Duration, maxSessions int) *nodev1.AccountRepo
 	return r
 }
 
-// sync applies the nodes' combined response to a report.
-func (a *account) sync(reportedAt time.Duration, report *nodev1.AccountReport, t *nodev1.AccountTotal) {
+// sync applies the nodes' combined response to a report. complete is as in Meter.Sync.
+func (a *account) sync(reportedAt time.Duration, report *nodev1.AccountReport, t *nodev1.AccountTotal, complete bool) {
 	// A gateway with most of the traffic may use most of the rate, and every gateway at least an equal share.
 	a.weight = min(float64(t.OtherGateways+1), 1+float64(t.OtherOffered)/float64(max(report.Offered, 1)))
 	if report.Rate == a.limits.Rate {
 		a.bucket.emptyAt = reportedAt + time.Duration(t.BacklogUs)*time.Microsecond +
 			time.Duration(float64(a.limits.Pace().Cost)*a.weight*float64(a.admitted))
 	}
+	last := a.counted.plus(a.reported)
 	a.counted, a.reported = countsOf(t), Counts{}
+	if !complete {
+		a.counted = Counts{max(a.counted.Holds, last.Holds), max(a.counted.Waiters, last.Waiters)}
+	}
 	if t.Sessions != nil {
 		a.sessions.sync(reportedAt, report.Sessions, t.GetSessions())
 	}

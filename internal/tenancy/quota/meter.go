@@ -230,14 +230,15 @@ func (m *Meter) Report(now time.Duration) []*nodev1.SyncUsageRequest {
 }
 
 // Sync applies the responses to one request of the latest Report. Without any, the meter continues with its last known
-// counts and its last share of each rate.
-func (m *Meter) Sync(q *nodev1.SyncUsageRequest, responses []*nodev1.SyncUsageResponse) {
+// counts and its last share of each rate. Unless complete is set, the responses may lack the counts of some shards, so
+// they can raise the counts of holds and waiters but not lower them.
+func (m *Meter) Sync(q *nodev1.SyncUsageRequest, responses []*nodev1.SyncUsageResponse, complete bool) {
 	if len(responses) == 0 {
 		return
 	}
 	for i, report := range q.Accounts {
 		if a := m.accounts[DecodeSubject(report.Subject)]; a != nil {
-			a.sync(m.reportedAt, report, combine(responses, i))
+			a.sync(m.reportedAt, report, combine(responses, i), complete)
 		}
 	}
 	for _, r := range responses {

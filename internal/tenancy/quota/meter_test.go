@@ -47,7 +47,7 @@ func (c *cluster) run(d time.Duration, each func()) {
 func (c *cluster) sync(m *Meter) {
 	for _, q := range m.Report(c.now) {
 		if c.ledgerDown {
-			m.Sync(q, nil)
+			m.Sync(q, nil, false)
 			continue
 		}
 		r := c.ledger.Sync(c.now, q)
@@ -55,7 +55,7 @@ func (c *cluster) sync(m *Meter) {
 			r.Accounts[i].Holds = c.holds[a.Subject.Name]
 			c.sessionReports += len(a.Sessions)
 		}
-		m.Sync(q, []*nodev1.SyncUsageResponse{r, {}})
+		m.Sync(q, []*nodev1.SyncUsageResponse{r, {}}, true)
 	}
 }
 

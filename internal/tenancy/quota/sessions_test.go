@@ -166,7 +166,7 @@ func TestSessionsAreResentUntilLedgerResponds(t *testing.T) {
 	c := newCluster(t, 1, "CLIENT c sessions:1 holds:1")
 	c.open(0, testSession(1))
 	q := c.meters[0].Report(c.now)[0]
-	c.meters[0].Sync(q, []*nodev1.SyncUsageResponse{c.ledger.Sync(c.now, WithoutSessions(q))})
+	c.meters[0].Sync(q, []*nodev1.SyncUsageResponse{c.ledger.Sync(c.now, WithoutSessions(q))}, true)
 	c.expectSessions(t, "at a node that is no ledger", 0)
 	if c.open(0, testSession(2)) {
 		t.Error("admitted a second session")
