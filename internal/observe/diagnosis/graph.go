@@ -68,8 +68,9 @@ func NewGraph(locks []*lockv1.DescribeResponse, minAge, readTime time.Duration) 
 type Step struct {
 	Edge
 	Depth int
-	// Delay is the lock's remaining lock-delay.
-	Delay time.Duration
+	// Delay is the lock's remaining lock-delay, or its remaining minimum hold if MinHold is set.
+	Delay   time.Duration
+	MinHold bool
 	// Reservation is nil unless the lock is reserved.
 	Reservation *lockv1.Reservation
 	State       HolderState
@@ -106,7 +107,9 @@ func (g *Graph) Why(lock *lockv1.DescribeResponse) (steps []Step, truncated bool
 		}
 	}
 	visit = func(l *lockv1.DescribeResponse, e Edge, depth int) {
-		step := Step{Edge: e, Depth: depth, Delay: millis(l.DelayedMs), Reservation: l.Reservation}
+		step := Step{
+			Edge: e, Depth: depth, Delay: millis(l.DelayedMs), MinHold: l.MinHoldToken != 0, Reservation: l.Reservation,
+		}
 		if len(l.Holders) == 0 && len(steps) <= maxSteps {
 			steps = append(steps, step)
 		}

@@ -76,11 +76,12 @@ func fullResource(r *placementv1.FullResource) Finding {
 	if age := time.Duration(r.AgeMs) * time.Millisecond; age >= 10*time.Second {
 		when = fmt.Sprintf("was full %v ago", age.Truncate(time.Second))
 	}
-	f.Cause = fmt.Sprintf("The resource %s of %s %s: %q uses %d of its %d units, and others %d; %s so far.",
-		r.Resource, r.Server, when, r.Account, r.AccountUsed, r.Capacity, r.Used-r.AccountUsed,
+	f.Cause = fmt.Sprintf(
+		"The resource %s of %s %s: of its %d units, the largest account %q uses %d, and others %d; %s so far.",
+		r.Resource, r.Server, when, r.Capacity, r.Account, r.AccountUsed, r.Used-r.AccountUsed,
 		plural(int(r.Denials), "denial"))
-	// The sharing rule leaves room for others unless very many accounts are greedy.
-	if r.AccountUsed < r.Capacity/10 {
+	// The sharing rule leaves room for others unless very many accounts are greedy. One unit is the least possible use.
+	if r.AccountUsed <= 1 || 10*r.AccountUsed < r.Capacity {
 		f.Advice = "No single account fills it. Raise the resource's limit, or add servers."
 	}
 	return f

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -36,23 +38,26 @@ func isolated(m *placementv1.Map, name string) bool {
 }
 
 func hotNames(s *State) (found []Finding) {
+	quotas := sync.OnceValue(func() *quota.Table { return quota.NewTable(s.Cluster.Map.GetSettings().GetQuotas()) })
 	for _, n := range s.Loads.GetNames() {
-		f := Finding{
-			Severity: Warning, Object: n.Name, Cause: fmt.Sprintf("Lock %s is hot: %.0f acquires/s", n.Name, n.Rate),
-			Advice:   "Change the client to use finer-grained locks or to retry less often, or raise the lock's quota.",
-			Commands: []string{command("hot names", "")},
-		}
-		shared := n.Rate-n.ErrorBound >= HotRate && Dominates(n) && !isolated(s.Cluster.Map, n.Name)
-		if !shared && n.RejectedRate < minRejectedRate {
-			continue
-		}
-		if shared {
-			f.Cause += fmt.Sprintf(", %.0f%% of shard %d", 100*n.Share, n.Shard)
+		f := Finding{Severity: Warning, Object: n.Name, Commands: []string{command("hot names", "")}}
+		switch {
+		case n.Rate-n.ErrorBound >= HotRate && Dominates(n) && !isolated(s.Cluster.Map, n.Name):
+			f.Cause = fmt.Sprintf("Lock %s is hot: %.0f acquires/s, %.0f%% of shard %d",
+				n.Name, n.Rate, 100*n.Share, n.Shard)
+			if n.RejectedRate >= minRejectedRate {
+				f.Cause += fmt.Sprintf("; quotas reject %.0f/s", n.RejectedRate)
+			}
 			f.Advice = "Give the lock a shard of its own, so that it does not delay other locks."
 			f.Commands = append(f.Commands, command("shard isolate", "--wait", n.Name))
-		}
-		if n.RejectedRate >= minRejectedRate {
-			f.Cause += fmt.Sprintf("; its quota rejects %.0f/s", n.RejectedRate)
+		case n.RejectedRate >= minRejectedRate: // the report does not say by which limit
+			f.Cause = fmt.Sprintf("Quotas reject %.0f acquires/s of lock %s", n.RejectedRate, n.Name)
+			if limits := listLimits(quotas().Limits(quota.Subject{Scope: quota.Name, Name: n.Name})); limits != "" {
+				f.Cause += ", whose quota has " + limits
+			}
+			f.Advice = "The callers' errors name the limit. Raise that limit if the use is intended."
+		default:
+			continue
 		}
 		if n.BusiestClient != "" {
 			f.Cause += "; the busiest client is " + n.BusiestClient
@@ -61,6 +66,36 @@ func hotNames(s *State) (found []Finding) {
 		found = append(found, f)
 	}
 	return found
+}
+
+// listLimits returns the limits that apply to a lock's acquires, as in "rate 1000, waiters 1".
+func listLimits(l quota.Limits) string {
+	var parts []string
+	add := func(r quota.Resource, isSet bool, value any) {
+		if isSet {
+			parts = append(parts, fmt.Sprintf("%s %v", r, value))
+		}
+	}
+	add(quota.Rate, l.Rate > 0, l.Rate)
+	add(quota.Holds, l.Holds > 0, l.Holds)
+	add(quota.Waiters, l.Waiters > 0, l.Waiters)
+	add(quota.MaxTTL, l.MaxTTL > 0, l.MaxTTL)
+	add(quota.MaxMinHold, l.MaxMinHold > 0, l.MaxMinHold)
+	return strings.Join(parts, ", ")
+}
+
+// reachedLimits returns a sentence for each count that is known to be at its limit. The reported rate includes reads
+// and retries, so it does not show whether the limit on the rate is reached.
+func reachedLimits(u *placementv1.Usage) (text string) {
+	add := func(r quota.Resource, used uint64, limit uint32) {
+		if limit > 0 && used >= uint64(limit) {
+			text += fmt.Sprintf(" It has reached its limit on %s (%d of %d).", r, used, limit)
+		}
+	}
+	add(quota.Sessions, u.GetSessions(), u.Quota.GetSessions())
+	add(quota.Holds, u.GetHolds(), u.Quota.GetHolds())
+	add(quota.Waiters, u.GetWaiters(), u.Quota.GetWaiters())
+	return text
 }
 
 // throttledClients reports the prefixes and clients whose requests are rejected. A rejection counts for its client and
@@ -73,12 +108,12 @@ func throttledClients(s *State) (found []Finding) {
 		f := Finding{
 			Severity: Warning, Object: u.Subject,
 			Cause: fmt.Sprintf("Quotas reject %.0f of the %.0f requests/s of %s %s, which has a quota.",
-				u.RejectedRate, u.Rate, scope, u.Subject),
-			Advice:   "Ask its owner whether the load is intended, and raise the quota if it is.",
+				u.RejectedRate, u.Rate, scope, u.Subject) + reachedLimits(u),
+			Advice:   "The callers' errors name the limit. Raise that limit if the use is intended.",
 			Commands: []string{command("quota usage", "")},
 		}
 		if u.Quota == nil {
-			f.Cause = fmt.Sprintf("The quotas of its locks reject %.0f of the %.0f requests/s of %s %s.",
+			f.Cause = fmt.Sprintf("Quotas reject %.0f of the %.0f requests/s of %s %s, which has no quota of its own.",
 				u.RejectedRate, u.Rate, scope, u.Subject)
 		}
 		found = append(found, f)
