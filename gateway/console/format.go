@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -24,6 +25,8 @@ var functions = template.FuncMap{
 	"runbook":       func(f diagnosis.Finding) string { return strings.TrimPrefix(f.Runbook(), Prefix) },
 	"details":       detailsLink,
 	"describeLimit": diagnosis.DescribeLimit,
+	"usageCaveat":   func() string { return quota.UsageCaveat },
+	"minHold":       diagnosis.MinHoldAtAcquire,
 	"link":          link,
 	"setParam":      setParam,
 	"number":        func(n any) string { return formatNumber(toFloat(n)) },

@@ -113,6 +113,8 @@ func (h *history) knows(p *placementv1.HistoryPoint, key string) bool {
 	switch {
 	case h.ofNode:
 		return p.Node != nil
+	case key == "held", key == "waiting": // without a quorum, the replicas have only their last known state
+		return !p.RatesUnknown
 	case key == "acquires", key == "queued", key == "failed" && p.FailureRate == 0:
 		return !p.RatesUnknown
 	}

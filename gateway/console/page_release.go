@@ -51,6 +51,11 @@ func (d releaseData) Reservation() *lockv1.Reservation {
 // EndsMinHold reports whether the release would end the minimum hold of an ended hold.
 func (d releaseData) EndsMinHold() bool { return d.Token != 0 && d.Value.GetMinHoldToken() == d.Token }
 
+// MayEndMinHold reports whether the hold to release can have a minimum hold other than a reservation.
+func (d releaseData) MayEndMinHold() bool {
+	return d.Reservation() == nil && d.Holder().GetMode() == lockv1.Mode_MODE_EXCLUSIVE
+}
+
 func (v *visit) releaseForm() releaseData {
 	token, _ := strconv.ParseUint(v.param("token"), 10, 64) // the gateway rejects 0
 	return releaseData{Name: v.param("name"), Token: token, Reason: strings.TrimSpace(v.r.PostFormValue("reason"))}

@@ -13,6 +13,10 @@ import (
 // The default and maximum number of rows of a usage report.
 const defaultRows, maxRows = 20, 1000
 
+// UsageCaveat states what the rates of a usage report omit.
+const UsageCaveat = "Only requests that reached a running gateway are counted. " +
+	"The rate of rejections omits the quotas of names."
+
 // Busiest returns a usage report from the ledgers' responses to a query with WantTraffic. Its rows lack counts; see
 // CountsQuery.
 func (t *Table) Busiest(
