@@ -218,7 +218,10 @@ func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusRespo
 		}
 	}
 
-	sections := []any{summary, work, regions.IfAny(), goals.IfAny(), nodeTable(r.Nodes).IfAny(), gateways.IfAny()}
+	sections := []any{
+		summary, work, regions.IfAny(), goals.IfAny(), nodeTable(r.Nodes).IfAny(), periodOfRates(r.Nodes),
+		gateways.IfAny(),
+	}
 	if driver != nil {
 		r.Placement = &placementRow{PlacementStatusResponse: driver}
 		balancer := describeBalance(driver.Balance) + "\nmeta shard leader: " + cli.NodeName(st.Map, driver.LeaderNode)

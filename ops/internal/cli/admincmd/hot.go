@@ -25,6 +25,9 @@ func newHot(a app) *cobra.Command {
 // minHintRate is the rate, in acquires or commands per second, below which the HINT column is empty.
 const minHintRate = diagnosis.HotRate
 
+// ratePeriod follows a table with the rates of nodes or shards. The console shows a shorter period.
+const ratePeriod = "rates are averages over about a minute"
+
 func splitHint(shard uint32) string {
 	return fmt.Sprintf("if it is slow, run 'mortise shard split %d'", shard)
 }
@@ -104,6 +107,6 @@ splitting the shard. The balancer splits a shard that keeps a thread busy.
 			t.Add(s.Shard, cli.NodeName(m, s.LeaderNode), rate.GetCommands(), rate.GetAcquires(), rate.GetWaits(),
 				int(math.Round(rate.GetBytes())), cli.Percent(share), hint)
 		}
-		return a.Print(cli.Object{"shards": rows}, t)
+		return a.Print(cli.Object{"shards": rows}, t, ratePeriod)
 	})
 }

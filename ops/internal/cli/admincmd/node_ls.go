@@ -40,7 +40,7 @@ health. Loads need a leader of the meta shard.
 		}
 		driver, loads := a.driverView(ctx, st)
 		nodes := statusNodeRows(st, placementState{driver, st.Map}, loads, only)
-		return a.Print(cli.Object{"nodes": nodes}, nodeTable(nodes))
+		return a.Print(cli.Object{"nodes": nodes}, nodeTable(nodes), periodOfRates(nodes))
 	})
 }
 
@@ -79,6 +79,14 @@ func statusNodeRows(
 		}
 	}
 	return rows
+}
+
+// periodOfRates returns the note below nodeTable, or "" if the table has no rates.
+func periodOfRates(nodes []statusNodeRow) string {
+	if slices.ContainsFunc(nodes, func(n statusNodeRow) bool { return n.Reachable && n.Load != nil }) {
+		return ratePeriod
+	}
+	return ""
 }
 
 func nodeTable(nodes []statusNodeRow) *cli.Table {

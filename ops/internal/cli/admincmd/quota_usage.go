@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -18,9 +19,20 @@ type usageRow struct {
 	*placementv1.Usage
 }
 
+// isUnknown reports whether a report lacks a count that a quota limits.
+func isUnknown(n *uint64, limit *uint32) bool { return n == nil && limit != nil && *limit > 0 }
+
+func lacksCounts(u *placementv1.Usage) bool {
+	q := u.Quota
+	return q != nil && (isUnknown(u.Holds, q.Holds) || isUnknown(u.Waiters, q.Waiters))
+}
+
 // cells returns the name and the columns of usageColumns.
 func (r usageRow) cells() []any {
 	count := func(n *uint64, limit *uint32) any {
+		if isUnknown(n, limit) {
+			return "?/" + formatLimit(limit)
+		}
 		return cli.If(n != nil, fmt.Sprintf("%d/%s", cli.IfSet(n), formatLimit(limit)))
 	}
 	q := cmp.Or(r.Quota, new(placementv1.Quota))
@@ -34,12 +46,13 @@ const (
 	usageColumns = "OPS/S REJECTED/S LIMIT/S SESSIONS HOLDS WAITERS"
 	usageHelp    = `
   OPS/S       acquires, reads, new sessions and failed releases over the last 5 to
-              10 s, at all gateways; a lower bound
+              10 s, at all running gateways; a lower bound
   REJECTED/S  the part of OPS/S that a client or prefix quota rejected
   LIMIT/S     the rate that the quota allows
   SESSIONS, HOLDS, WAITERS
               the current count and its limit, if a quota sets one; a session
-              counts until it is closed or has been idle for its TTL
+              counts until it is closed or has been idle for its TTL; ? (null
+              in JSON) is a count that is unknown because nodes do not respond
 `
 )
 
@@ -67,6 +80,7 @@ at a limit or NAME selects it.
 		}
 		var rows []usageRow
 		var omitted uint32
+		var unknown bool
 		t := cli.NewTable("SCOPE NAME " + usageColumns)
 		for _, scope := range scopes {
 			r, err := a.Driver.GetUsage(ctx, &placementv1.GetUsageRequest{
@@ -76,22 +90,27 @@ at a limit or NAME selects it.
 				return err
 			}
 			omitted += r.Omitted
+			unknown = unknown || slices.ContainsFunc(r.Usage, lacksCounts)
 			for _, u := range r.Usage {
 				rows = append(rows, usageRow{scope, u})
 				t.Add(append([]any{scope}, usageRow{scope, u}.cells()...)...)
 			}
 		}
-		return a.printUsage(cli.Object{"usage": rows}, t, omitted)
+		return a.printUsage(cli.Object{"usage": rows}, t, omitted, unknown)
 	})
 }
 
-// printUsage prints a usage report, and says so if --limit has cut it.
-func (a app) printUsage(v cli.Object, t *cli.Table, omitted uint32) error {
-	if omitted == 0 {
-		return a.Print(v, t)
+// printUsage prints a usage report, and says what it omits. unknown is set if a row lacks a count.
+func (a app) printUsage(v cli.Object, t *cli.Table, omitted uint32, unknown bool) error {
+	notes := quota.UsageCaveat + " See 'mortise hot names'."
+	if unknown {
+		notes += "\nA count of ? is unknown, because nodes do not respond. See 'mortise cluster status'."
 	}
-	v["omitted"] = omitted
-	return a.Print(v, t, fmt.Sprintf("Not shown: at least %d more; raise --limit.", omitted))
+	if omitted > 0 {
+		v["omitted"] = omitted
+		notes += fmt.Sprintf("\nNot shown: at least %d more; raise --limit.", omitted)
+	}
+	return a.Print(v, t, notes)
 }
 
 func newHotClients(a app) *cobra.Command {
@@ -129,6 +148,6 @@ func (a app) hotUsage(scope quota.Scope, column string, c *cobra.Command) *cobra
 		for _, u := range r.Usage {
 			t.Add(usageRow{scope, u}.cells()...)
 		}
-		return a.printUsage(cli.Object{c.Name(): r.Usage}, t, r.Omitted)
+		return a.printUsage(cli.Object{c.Name(): r.Usage}, t, r.Omitted, slices.ContainsFunc(r.Usage, lacksCounts))
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -91,6 +92,10 @@ func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token
 	}
 	if l.Reservation != nil {
 		holders += "; this also ends the reservation"
+	} else if ms := diagnosis.MinHoldAtAcquire(l.Holders[0]); ms > 0 {
+		holders += "; this also ends the minimum hold (" + cli.Millis(ms) + " at the acquire)"
+	} else if l.Mode == lockv1.Mode_MODE_EXCLUSIVE { // SetMinHold may have added a minimum hold
+		holders += "; this also ends any minimum hold"
 	}
 	err := a.Confirm("this will force-release %s, held by%s; the holder may still be running", l.Name, holders)
 	if err != nil {

@@ -83,6 +83,16 @@ func describeReservation(r *lockv1.Reservation) string {
 	return fmt.Sprintf("reserved by %s%s, %s left", r.Client, since, cli.Millis(r.RemainingMs))
 }
 
+// describeMinHold returns "" unless the lock's holder has acquired it with a minimum hold.
+func describeMinHold(l *lockv1.DescribeResponse) string {
+	for _, h := range l.Holders {
+		if ms := diagnosis.MinHoldAtAcquire(h); ms > 0 {
+			return "acquired with a minimum hold of " + cli.Millis(ms) + ", which a force release also ends"
+		}
+	}
+	return ""
+}
+
 // describeWithValue is like describeReservation, but adds the value.
 func describeWithValue(r *lockv1.Reservation) string {
 	if r.GetValue() == "" {
@@ -269,7 +279,7 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 		}
 		holders := lockTable(true, func(*lockv1.DescribeResponse) diagnosis.Demand { return demand }, l)
 		sections := slices.Concat([]any{holders}, queueSections(l, demand),
-			[]any{diagnosis.DescribeLimit(l), handle, goal})
+			[]any{diagnosis.DescribeLimit(l), describeMinHold(l), handle, goal})
 		return cmp.Or(a.Print(details, sections...), checkInUse(l, tier.Tier))
 	})
 }
@@ -281,7 +291,7 @@ func queueSections(l *lockv1.DescribeResponse, d diagnosis.Demand) []any {
 	}
 	queue := cli.NewTable("POSITION WAITER MODE PERMITS WAITING SESSION")
 	for i, w := range l.Queue {
-		queue.Add(i, w.Client, w.Mode, permits(w.Permits, l), cli.Millis(w.WaitingMs), w.Session)
+		queue.Add(i+1, w.Client, w.Mode, permits(w.Permits, l), cli.Millis(w.WaitingMs), w.Session)
 	}
 	if shown := uint64(len(l.Queue)); shown > 0 && shown < l.Waiters {
 		queue.Add(nil, "("+cli.Plural(l.Waiters-shown, "more waiter")+")", nil, nil, nil, nil)

@@ -82,7 +82,8 @@ listed in order. Exits with 66 if the lock is free.
 			if limit := diagnosis.DescribeLimit(root); limit != "" {
 				a.Logf("%s", limit)
 			}
-			return free
+			a.Logf("a quota may reject the callers of a free lock; see 'mortise quota usage' and 'mortise hot names'")
+			return cli.WithHint(free, cli.TierFlag{Tier: mortise.Fast}.ShowCommand(root.Name))
 		}
 		g, err := a.waitGraph(ctx, 0)
 		if err != nil {
@@ -105,8 +106,10 @@ listed in order. Exits with 66 if the lock is free.
 			text += indent + describeEdge(s.Edge)
 			if s.Reservation != nil {
 				text += indent + "  " + s.Lock + " is " + describeWithValue(s.Reservation)
+			} else if s.Delay > 0 && s.MinHold {
+				text += fmt.Sprintf("%s  a minimum hold has %v left", indent, s.Delay)
 			} else if s.Delay > 0 {
-				text += fmt.Sprintf("%s  a lock-delay or minimum hold has %v left", indent, s.Delay)
+				text += fmt.Sprintf("%s  a lock-delay has %v left", indent, s.Delay)
 			}
 			switch s.State {
 			case diagnosis.Running:

@@ -64,7 +64,7 @@ func poolSections(d diagnosis.Demand) (sections []any) {
 			if i == 0 {
 				waiting += " as first"
 			}
-			t.Add(i, w.Client, waiting, w.Session)
+			t.Add(i+1, w.Client, waiting, w.Session)
 		}
 		text += "\n" + t.String()
 		if more := p.Waiters - uint64(len(p.Callers)); more > 0 {

@@ -94,7 +94,7 @@ func TestEveryNameOfAPoolShowsItsCallers(t *testing.T) {
 	order := ""
 	for i := range 24 {
 		waitInPool(t, openJob(t, fmt.Sprint("job-", i)), names, 1)
-		order += fmt.Sprintf(`\n%d +job-%[1]d [^\n]*`, i)
+		order += fmt.Sprintf(`\n%d +job-%d [^\n]*`, i+1, i)
 	}
 	var out string
 	for _, name := range names {
