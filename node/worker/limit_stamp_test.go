@@ -3,6 +3,7 @@ package worker
 import (
 	"testing"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -22,5 +23,12 @@ func TestStampBehindImport(t *testing.T) {
 	apply(shard.LimitStamp{Generation: 9})
 	if got := apply(r.limitStamp("")); got != shard.StatusStaleLimits {
 		t.Errorf("got the status %d, want StatusStaleLimits", got)
+	}
+}
+
+func TestDescribedSettingIsOwnedByItsTeam(t *testing.T) {
+	got := describeSetting(&lockv1.LimitSetting{Pattern: "jobs/*", Team: "jobs"})
+	if want := "the limit of jobs/* (which team jobs owns)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -62,8 +62,8 @@ func (r *shardEnv) explainPause(name string) string {
 }
 
 func describeSetting(s *lockv1.LimitSetting) string {
-	if s.Team != "" {
-		return fmt.Sprintf("the limit of %s in the file of team %s", s.Pattern, s.Team)
+	if s.Team != "" { // an admin may have overridden the value in the team's file
+		return fmt.Sprintf("the limit of %s (which team %s owns)", s.Pattern, s.Team)
 	}
 	return "the limit of " + s.Pattern
 }
