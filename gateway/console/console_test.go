@@ -255,7 +255,9 @@ func TestOutage(t *testing.T) {
 		}{
 			{overview([]uint32{0}, true), []string{">62</p>"}},
 			{overview([]uint32{0, 1}, true), []string{"Some locks are unavailable", lastKnown}},
-			{overview([]uint32{0, 1, 2}, true), []string{"All strict locks are unavailable", lastKnown, ">340 <small>at running gateways"}},
+			{overview([]uint32{0, 1, 2}, true), []string{
+				"All strict locks are unavailable", lastKnown, ">340 <small>at running gateways",
+			}},
 			{overview([]uint32{0, 1, 2}, false), []string{"charts below show old data"}},
 		} {
 			for _, part := range c.want {
