@@ -4,7 +4,6 @@
 package quota
 
 import (
-	"maps"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
-	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
@@ -43,14 +41,13 @@ type Enforcer struct {
 	m          *placementv1.Map
 	meter      *quota.Meter
 	allowances quota.Buckets[allowance]
-	// silentSince has, for each node of the map that has not answered its latest request, the time of its first miss.
-	silentSince map[uint64]time.Duration
+	silence    silence
 }
 
 // NewEnforcer returns an Enforcer without quotas. The caller must pass it each new map and call Run.
 func NewEnforcer(cfg Config) *Enforcer {
 	e := &Enforcer{
-		cfg: cfg, start: time.Now(), meter: quota.NewMeter(rand.Uint64() | 1), silentSince: map[uint64]time.Duration{},
+		cfg: cfg, start: time.Now(), meter: quota.NewMeter(rand.Uint64() | 1),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_quota_rejected_total",
 			Help: "Requests rejected by a quota, by the name of the limit."}, []string{"limit"}),
 		syncErrors: prometheus.NewCounter(prometheus.CounterOpts{Name: "mortise_gateway_quota_sync_failures_total",
@@ -74,7 +71,6 @@ func (e *Enforcer) SetMap(m *placementv1.Map) {
 	e.mu.Lock()
 	old := e.m
 	e.m = m
-	maps.DeleteFunc(e.silentSince, func(id uint64, _ time.Duration) bool { return placement.NodeByID(m, id) == nil })
 	e.mu.Unlock()
 	if quotas := m.GetSettings().GetQuotas(); !proto.Equal(quotas, old.GetSettings().GetQuotas()) {
 		table := quota.NewTable(quotas)

@@ -20,9 +20,6 @@ const (
 	ledgersPerRegion = 3
 	// syncTimeout bounds the wait for the first response to a report.
 	syncTimeout = 2 * time.Second
-	// failoverTime is the time after which other nodes are assumed to lead, and so to count, the shards of a silent
-	// node. Without this bound, one dead node would keep expired holds in the counts for ever.
-	failoverTime = 5 * time.Second
 )
 
 // Run exchanges usage reports with the nodes until ctx is done.
@@ -34,13 +31,13 @@ func (e *Enforcer) Run(ctx context.Context) {
 		var wg sync.WaitGroup
 		for _, q := range requests {
 			wg.Go(func() {
-				responses, silent := e.broadcast(ctx, q)
+				responses, counts := e.broadcast(ctx, q)
 				if len(responses) == 0 {
 					e.syncErrors.Inc()
 				}
 				e.mu.Lock()
 				defer e.mu.Unlock()
-				e.meter.Sync(q, responses, !silent.recently)
+				e.meter.Sync(q, responses, counts != countsPending)
 			})
 		}
 		wg.Wait()
@@ -66,50 +63,11 @@ func recipients(m *placementv1.Map, q *nodev1.SyncUsageRequest) map[string]*node
 	return requests
 }
 
-// silence describes the nodes that did not answer a request.
-type silence struct {
-	nodes map[uint64]bool
-	// recently is set if one of the nodes has been silent for less than failoverTime.
-	recently bool
-}
-
-// hidesCounts reports whether a lock shard may have no leader among the nodes that answered.
-func (s silence) hidesCounts(m *placementv1.Map) bool {
-	return s.recently || slices.ContainsFunc(m.GetShards(), func(shard *placementv1.Shard) bool {
-		voters, silent := 0, 0
-		for _, r := range shard.Replicas {
-			if !r.Learner {
-				voters++
-				if s.nodes[r.Node] {
-					silent++
-				}
-			}
-		}
-		return len(shard.Owns) > 0 && 2*silent >= voters
-	})
-}
-
-// recordAnswers takes, for each node that was asked, whether it answered.
-func (e *Enforcer) recordAnswers(answered map[uint64]bool) silence {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	s, now := silence{nodes: map[uint64]bool{}}, e.now()
-	for node, ok := range answered {
-		if ok {
-			delete(e.silentSince, node)
-			continue
-		}
-		if _, known := e.silentSince[node]; !known {
-			e.silentSince[node] = now
-		}
-		s.nodes[node], s.recently = true, s.recently || now-e.silentSince[node] < failoverTime
-	}
-	return s
-}
-
 // broadcast sends q to its recipients and returns the responses. Once it has one, it waits for the others only until
 // SyncInterval has passed, so that an unresponsive node does not delay the next report.
-func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) ([]*nodev1.SyncUsageResponse, silence) {
+func (e *Enforcer) broadcast(
+	ctx context.Context, q *nodev1.SyncUsageRequest,
+) ([]*nodev1.SyncUsageResponse, coverage) {
 	e.mu.Lock()
 	m := e.m
 	e.mu.Unlock()
@@ -146,7 +104,9 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) ([
 			}
 		}
 	}
-	return responses, e.recordAnswers(answered)
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return responses, e.silence.record(e.now(), m, answered)
 }
 
 // Usage implements PlacementService.GetUsage. It leaves the holds and waiters unset if a shard may be uncounted.
@@ -159,12 +119,12 @@ func (e *Enforcer) Usage(ctx context.Context, q *placementv1.GetUsageRequest) (*
 		return nil, reason.Error(codes.Unavailable, reason.NoLeader, "no node responded to the usage query")
 	}
 	e.mu.Lock()
-	table, m := e.meter.Table(), e.m
+	table := e.meter.Table()
 	e.mu.Unlock()
 	r := table.Busiest(q, ledgers)
-	counts, silent := e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage))
-	quota.AddCounts(r.Usage, counts)
-	if silent.hidesCounts(m) {
+	responses, counts := e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage))
+	quota.AddCounts(r.Usage, responses)
+	if counts != countsComplete {
 		for _, u := range r.Usage {
 			u.Holds, u.Waiters = nil, nil
 		}

@@ -98,6 +98,34 @@ func TestHoldsOfAFrozenLeaderStillCount(t *testing.T) {
 	})
 }
 
+func TestHoldsStillCountDuringAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, nodes := runWithNodes(t)
+		freeze := func(frozen bool) { // no node leads the shard
+			nodes[0].set(0, frozen)
+			nodes[1].set(0, frozen)
+		}
+		rejectsFor := func(when string, d time.Duration) {
+			t.Helper()
+			for range d / time.Second {
+				advance(time.Second)
+				if admitsHold(e) {
+					t.Fatalf("a second hold was admitted %s", when)
+				}
+			}
+		}
+		freeze(true)
+		rejectsFor("without a quorum", 30*time.Second)
+		freeze(false)
+		rejectsFor("during the election", 3*time.Second)
+		freeze(true)
+		advance(time.Minute)
+		if !admitsHold(e) {
+			t.Error("a shard that stays without a quorum blocks the prefix")
+		}
+	})
+}
+
 func TestReleaseFreesQuotaWhileANodeIsFrozen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, nodes := runWithNodes(t)
@@ -130,7 +158,9 @@ func TestUsageOmitsUnknownCounts(t *testing.T) {
 		advance(time.Minute)
 		expect("after the election", true)
 		nodes[1].set(1, true)
-		advance(time.Minute)
+		advance(10 * time.Second)
 		expect("without a quorum", false)
+		advance(2 * time.Minute)
+		expect("long without a quorum", false)
 	})
 }
