@@ -41,6 +41,7 @@ type Enforcer struct {
 	m          *placementv1.Map
 	meter      *quota.Meter
 	allowances quota.Buckets[allowance]
+	silence    silence
 }
 
 // NewEnforcer returns an Enforcer without quotas. The caller must pass it each new map and call Run.

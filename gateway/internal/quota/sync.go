@@ -31,13 +31,13 @@ func (e *Enforcer) Run(ctx context.Context) {
 		var wg sync.WaitGroup
 		for _, q := range requests {
 			wg.Go(func() {
-				responses := e.broadcast(ctx, q)
+				responses, counts := e.broadcast(ctx, q)
 				if len(responses) == 0 {
 					e.syncErrors.Inc()
 				}
 				e.mu.Lock()
 				defer e.mu.Unlock()
-				e.meter.Sync(q, responses)
+				e.meter.Sync(q, responses, counts != countsPending)
 			})
 		}
 		wg.Wait()
@@ -65,7 +65,9 @@ func recipients(m *placementv1.Map, q *nodev1.SyncUsageRequest) map[string]*node
 
 // broadcast sends q to its recipients and returns the responses. Once it has one, it waits for the others only until
 // SyncInterval has passed, so that an unresponsive node does not delay the next report.
-func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []*nodev1.SyncUsageResponse {
+func (e *Enforcer) broadcast(
+	ctx context.Context, q *nodev1.SyncUsageRequest,
+) ([]*nodev1.SyncUsageResponse, coverage) {
 	e.mu.Lock()
 	m := e.m
 	e.mu.Unlock()
@@ -74,36 +76,45 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	due := time.Now().Add(quota.SyncInterval)
-	results := make(chan *nodev1.SyncUsageResponse, len(requests))
+	type result struct {
+		node     uint64
+		response *nodev1.SyncUsageResponse
+	}
+	results := make(chan result, len(requests))
 	for _, n := range m.GetNodes() {
 		request := requests[n.Address]
 		if request == nil {
 			continue
 		}
 		go func() {
-			// The other nodes make up for a failure.
+			// The cause of a failure does not matter, only the missing response.
 			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(n)).SyncUsage(ctx, request)
-			results <- r
+			results <- result{n.Id, r}
 		}()
 	}
 	var responses []*nodev1.SyncUsageResponse
+	answered := make(map[uint64]bool, len(requests))
 	for range requests {
-		if r := <-results; r != nil {
-			responses = append(responses, r)
+		r := <-results
+		answered[r.node] = r.response != nil
+		if r.response != nil {
+			responses = append(responses, r.response)
 			if len(responses) == 1 {
 				defer time.AfterFunc(time.Until(due), cancel).Stop()
 			}
 		}
 	}
-	return responses
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return responses, e.silence.record(e.now(), m, answered)
 }
 
-// Usage implements PlacementService.GetUsage.
+// Usage implements PlacementService.GetUsage. It leaves the holds and waiters unset if a shard may be uncounted.
 func (e *Enforcer) Usage(ctx context.Context, q *placementv1.GetUsageRequest) (*placementv1.GetUsageResponse, error) {
 	if q.Scope != quota.Client && q.Scope != quota.Prefix {
 		return nil, reason.Error(codes.InvalidArgument, reason.InvalidField, "scope must be CLIENT or PREFIX")
 	}
-	ledgers := e.broadcast(ctx, &nodev1.SyncUsageRequest{WantTraffic: true})
+	ledgers, _ := e.broadcast(ctx, &nodev1.SyncUsageRequest{WantTraffic: true})
 	if len(ledgers) == 0 {
 		return nil, reason.Error(codes.Unavailable, reason.NoLeader, "no node responded to the usage query")
 	}
@@ -111,6 +122,12 @@ func (e *Enforcer) Usage(ctx context.Context, q *placementv1.GetUsageRequest) (*
 	table := e.meter.Table()
 	e.mu.Unlock()
 	r := table.Busiest(q, ledgers)
-	quota.AddCounts(r.Usage, e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage)))
+	responses, counts := e.broadcast(ctx, quota.CountsQuery(q.Scope, r.Usage))
+	quota.AddCounts(r.Usage, responses)
+	if counts != countsComplete {
+		for _, u := range r.Usage {
+			u.Holds, u.Waiters = nil, nil
+		}
+	}
 	return r, nil
 }
