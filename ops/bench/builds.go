@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -28,10 +30,23 @@ func (o options) binary(build string) string {
 	switch {
 	case build == "" || len(o.baselines) == 0:
 		return o.mortise
-	case build == baseline || build == control:
+	case build == baseline:
 		return o.baselines[0]
+	case build == control:
+		return o.control
 	}
 	return build
+}
+
+// copyBaseline creates the control's binary, which the caller must remove. Processes of one file share their code in
+// the processor's caches, which would make the baseline and the control 2 to 3% cheaper than any other build.
+func (o options) copyBaseline() (path string, err error) {
+	code, err := os.ReadFile(o.baselines[0])
+	path = filepath.Join(o.dataDir, fmt.Sprint("mortise-control-", os.Getpid()))
+	if err == nil {
+		err = os.WriteFile(path, code, 0o700)
+	}
+	return path, err
 }
 
 // simultaneous reports whether the row compares builds at the same time. Only closed loops do so: the other loads
