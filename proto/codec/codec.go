@@ -9,7 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-type generated interface {
+// Generated is a message for which vtprotobuf has generated code.
+type Generated interface {
 	SizeVT() int
 	MarshalToSizedBufferVT([]byte) (int, error)
 	UnmarshalVT([]byte) error
@@ -26,7 +27,7 @@ func (Codec) Name() string { return "" }
 
 // Marshal implements encoding.CodecV2.
 func (Codec) Marshal(v any) (mem.BufferSlice, error) {
-	f, ok := v.(generated)
+	f, ok := v.(Generated)
 	if !ok {
 		return reflective.Marshal(v)
 	}
@@ -37,7 +38,7 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 
 // Unmarshal implements encoding.CodecV2.
 func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
-	f, ok := v.(generated)
+	f, ok := v.(Generated)
 	if !ok {
 		return reflective.Unmarshal(data, v)
 	}
@@ -49,7 +50,7 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 
 // Size is like proto.Size.
 func Size(m proto.Message) int {
-	if f, ok := m.(generated); ok {
+	if f, ok := m.(Generated); ok {
 		return f.SizeVT()
 	}
 	return proto.Size(m)

@@ -27,7 +27,7 @@ const decodedMessageBytes = 96
 // bytes on the wire and about a hundred in memory, and gRPC decodes a request before any interceptor can reject it.
 type boundedCodec struct{ codec.Codec }
 
-func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
+func (boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	measured, ok := v.(*Measured)
 	if ok {
 		measured.Report(data.Len())
@@ -49,8 +49,9 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		!measured.Reserve(buf.Len()+scan.nested*decodedMessageBytes) {
 		return errors.New("the server has no memory for the request")
 	}
-	if !scan.irregular {
-		return c.Codec.Unmarshal(mem.BufferSlice{buf}, m)
+	if g, ok := m.(codec.Generated); ok && !scan.irregular {
+		g.Reset()
+		return g.UnmarshalVT(buf.ReadOnlyData())
 	}
 	err := proto.Unmarshal(buf.ReadOnlyData(), m)
 	switch m.(type) {
