@@ -96,7 +96,7 @@ type Config struct {
 	Logger *slog.Logger
 	// Hook, if set, observes every acquire and its grant, for metrics and traces.
 	Hook Hook
-	// DialOptions are applied after the SDK's own options and can override them.
+	// DialOptions are applied after the SDK's own options and can override them, except for the codec.
 	DialOptions []grpc.DialOption
 	// Clock replaces the clock that measures leases, and is meant for tests; package mortisetest sets it. Its readings
 	// must be positive and must never decrease. Default: a monotonic clock that advances during a host suspension.

@@ -121,6 +121,7 @@ var contract = []scenario{
 	{"lock-any passes a killed caller", strictOnly(lockAnyPassesKilledCaller)},
 	{"concurrent tries of lock-any take all free names", strictOnly(lockAnyTries)},
 	{"lock-some takes its names together, and holds none while it waits", strictOnly(lockSomeTakesTogether)},
+	{"lock-some tries its names at once", strictOnly(lockSomeRoundTrips)},
 	{"lock-somes of overlapping pools all finish", strictOnly(lockSomeInOverlappingPools)},
 
 	// Shares of partitions. The steps are in contract_shares_linux_test.go.

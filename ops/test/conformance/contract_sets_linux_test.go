@@ -48,6 +48,16 @@ func lockAllRoundTrips(t *trial) {
 	t.awaitInUse()
 }
 
+func lockSomeRoundTrips(t *trial) {
+	const roundTrip = time.Second
+	c := t.open(request{})
+	c.works()
+	c.setLink(condition{delay: roundTrip})
+	some := c.start(request{Op: opLockAny, Names: t.set(60), Count: 30}).succeeds()
+	t.require(some.took < 15*roundTrip, "took %.1f round trips", some.took.Seconds()/roundTrip.Seconds())
+	c.setLink(condition{})
+}
+
 func lockAllKeepsPrefix(t *trial) {
 	names := t.set(30)
 	release := t.rivalLocks(names[10])
@@ -112,7 +122,7 @@ func lockAllTriesAtOnce(t *trial) {
 // setLimits has its own process. Parsing and checking 100,001 names blocks an event loop, which on a busy machine would
 // cost other scenarios their leases.
 func setLimits(t *trial) {
-	t.driver = t.startDriver(t.test, t.driver.sdk)
+	t.useOwnProcess()
 	c := t.open(request{})
 	c.start(request{Op: opLockAll}).returns(errInvalid).saying(`100,?000`)
 	c.start(request{Op: opLockAll, Names: t.set(mortise.MaxLockAllNames + 1)}).returns(errInvalid).saying(`100,?000`)

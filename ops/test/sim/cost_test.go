@@ -42,7 +42,7 @@ var costLimits = []struct {
 	{"syncs", [...]float64{6.5, 0.23, 3.3}},
 	{"sdk allocations", [...]float64{5.6, 5.5, 6.7}},
 	{"gateway allocations", [...]float64{25, 19.9, 31.5}}, // excludes the transports
-	{"node allocations", [...]float64{326, 64, 173}},      // includes etcd/raft
+	{"node allocations", [...]float64{320, 62, 166}},      // includes etcd/raft
 	{"shard allocations", [...]float64{6.6, 1.36, 9.9}},
 	{"allocated bytes", [...]float64{24_800, 9600, 16_700}},
 }

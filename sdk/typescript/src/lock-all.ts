@@ -20,7 +20,9 @@ const singleTries = 32;
  * Returns unused grants of sorted names. It waits only while it holds no later name, so concurrent calls cannot
  * deadlock.
  */
-export async function lockAll(locker: Locker, names: string[], options: LockOptions, bounds: Bounds): Promise<Grant[]> {
+export async function lockAll(
+  locker: Locker, names: string[], options: LockOptions, bounds: Bounds, singles = singleTries,
+): Promise<Grant[]> {
   const grants: Grant[] = [];
   const discards = new Set<Promise<unknown>>(); // in flight
   const lost = new AbortController();
@@ -58,7 +60,7 @@ export async function lockAll(locker: Locker, names: string[], options: LockOpti
     // Simultaneous calls that give up soon could each get some names, and all fail, so they take their first names one
     // at a time. A signal can be a timeout too.
     const givesUpSoon = options.signal || bounds.until - now() <= shortWaitMs;
-    const singly = bounds.waits ? (givesUpSoon ? 1 : 0) : singleTries;
+    const singly = bounds.waits ? (givesUpSoon ? 1 : 0) : singles;
     for (let size = maxTries; grants.length < names.length; ) {
       const isSingle = grants.length < singly;
       const batch = names.slice(grants.length, grants.length + (isSingle ? 1 : size));

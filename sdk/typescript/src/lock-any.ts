@@ -106,8 +106,9 @@ export class PoolCall {
       if (busyName && !bounds.waits) await locker.lock(busyName, options, bounds).then(discard); // to name a holder
       if (busyName) continue;
       const chosen = new Set(free.slice(0, count));
+      const sorted = names.filter((name) => chosen.has(name));
       try {
-        return await lockAll(locker, names.filter((name) => chosen.has(name)), options, { ...bounds, waits: false });
+        return await lockAll(locker, sorted, options, { ...bounds, waits: false }, 0); // the turn excludes its rivals
       } catch (e) {
         if (e instanceof HeldError) onContended(free[0]);
         else if (bounds.waits && isTransient(e) && !exceedsHolds(e)) await sleep(pauseMs, ...bounds.signals);

@@ -64,7 +64,7 @@ func TestClientCost(t *testing.T) {
 	cluster.Eventually(t, time.Minute, "calls within the limits", func() error {
 		return measure("call", 2*pairs, pairs, pair,
 			footprint{allocations: 53, allocatedBytes: 4600},
-			footprint{allocations: 33, allocatedBytes: 2400})
+			footprint{allocations: 30, allocatedBytes: 2300})
 	})
 	err := measure("connection", connections, connections, connect,
 		footprint{goroutines: 5.5, liveBytes: 59_000, allocations: 400},

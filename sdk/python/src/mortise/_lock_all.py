@@ -28,13 +28,14 @@ async def acquire(
     owner: object = None,
     until: float | None = None,
     hook: Hook | None = None,
+    single_tries: int = _SINGLE_TRIES,
 ) -> AcquiredAll:
     """Acquire the locks of sorted names. If that fails, release those that it has acquired."""
     engine.check_nesting(names, options, owner)
     until = engine.config.limit(engine.scheduler.now, options.get("timeout")) if until is None else until
     prefix = _Prefix(engine, options, wrap, owner, until, hook)
     try:
-        await prefix.extend_to(names)
+        await prefix.extend_to(names, single_tries)
         group = Group([acquired.hold for acquired in prefix.kept])
         for hold in group.holds:
             hold.group = group
@@ -69,10 +70,10 @@ class _Prefix:
         self._invalid = Flag()
         self._releases: dict[str, Task[bool] | None] = {}  # the latest of each name that was given up
 
-    async def extend_to(self, names: Sequence[str]) -> None:
+    async def extend_to(self, names: Sequence[str], single_tries: int) -> None:
         engine, batch, timeout = self._engine, _MAX_TRIES, self._options.get("timeout")
         # Simultaneous calls that cannot wait for each other could each get some names, and all fail.
-        singly = 0 if timeout is None or timeout > _SHORT_WAIT else 1 if timeout else _SINGLE_TRIES
+        singly = 0 if timeout is None or timeout > _SHORT_WAIT else 1 if timeout else single_tries
         for name in names[:singly]:
             if error := await self._take([name], self._options, self._until):
                 raise error

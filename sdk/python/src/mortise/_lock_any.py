@@ -35,7 +35,7 @@ class Pool:
         self._turn, self._waits = turn_of(names), options.get("timeout") != 0
         self._query: Json = {"names": names, "count": count}
         # The acquires have no owner, so a name of an enclosing block is only busy. Another name can become free.
-        self._lock = partial(_lock_all.acquire, wrap=wrap, wrap_all=wrap_all, hook=hook)
+        self._lock = partial(_lock_all.acquire, wrap=wrap, wrap_all=wrap_all, hook=hook, single_tries=0)
         self._obstacle: MortiseError | None = None  # explains a timeout
         self._contended, self._is_contended = "", Flag()
 
