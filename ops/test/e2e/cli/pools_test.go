@@ -148,7 +148,7 @@ func TestFreeNameShowsAPoolThatNeedsMoreNames(t *testing.T) {
 	e2e.Lock(t, openOther(t), "half/1", time.Minute)
 	waitInPool(t, openJob(t, "job"), poolOf("half/", 2), 2)
 	for _, command := range []string{"show", "why"} {
-		awaitText(t, sharedOutput(t, "lock "+command+" half/2"), `the first needs 2 names\n.*\n0 +job .*exit 66`)
+		awaitText(t, sharedOutput(t, "lock "+command+" half/2"), `the first needs 2 names\n.*\n1 +job .*exit 66`)
 	}
 }
 
