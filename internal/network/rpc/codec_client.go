@@ -87,14 +87,15 @@ func discardUnknown(m protoreflect.Message) {
 type scanner struct {
 	nested, limit int // the scan stops once the nested messages exceed the limit
 	// irregular is set unless all fields are known, well formed, and strings of UTF-8, messages or single varints. The
-	// generated decoder is lenient with other input: it accepts invalid UTF-8, and keys that overrun a map's entry.
+	// generated decoder is lenient with other input: it accepts invalid UTF-8 and keys that overrun a map's entry, and
+	// combines the repeated values of an entry.
 	irregular bool
 }
 
 // message scans b up to any malformed field, at which the library's decoder stops too.
 func (s *scanner) message(b []byte, desc protoreflect.MessageDescriptor) {
 	fields := desc.Fields()
-	for len(b) > 0 && s.nested <= s.limit {
+	for previous := protowire.Number(0); len(b) > 0 && s.nested <= s.limit; {
 		number, typ, n := protowire.ConsumeTag(b)
 		if n >= 0 {
 			b = b[n:]
@@ -121,7 +122,8 @@ func (s *scanner) message(b []byte, desc protoreflect.MessageDescriptor) {
 		default:
 			s.irregular = true
 		}
-		b = b[n:]
+		s.irregular = s.irregular || number <= previous && desc.IsMapEntry()
+		b, previous = b[n:], number
 	}
 }
 
