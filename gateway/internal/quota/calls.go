@@ -96,7 +96,7 @@ func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (Charge, *l
 		r.Kind = quota.Upkeep
 	}
 	keyed := a.GetOptions().GetReservationKey() != 0
-	if keyed && (a.Options.Claim != 0 || a.Token != nil) { // the reservation is counted already
+	if a.Token != nil || keyed && a.Options.Claim != 0 { // the hold or the reservation is counted already
 		r.Adds = quota.Counts{}
 	}
 	p := Charge{reported: r.Kind != quota.Upkeep}

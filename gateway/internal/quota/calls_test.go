@@ -122,6 +122,19 @@ func TestCountsFollowResults(t *testing.T) {
 	})
 }
 
+func TestConfirmationAddsNoHold(t *testing.T) {
+	withEnforcer(t, &placementv1.Quota{Holds: new(uint32(2))}, func(t *testing.T, _ *Enforcer, call callFunc) {
+		for seq := uint64(1); seq < 5; seq++ {
+			limit := call(&lockv1.AcquireRequest{Name: "a", Seq: seq, Provisional: true}, granted) +
+				call(&lockv1.AcquireRequest{Name: "a", Seq: seq, Token: new(seq)}, granted) +
+				call(&lockv1.ReleaseRequest{Name: "a", Seq: seq}, new(lockv1.ReleaseResponse))
+			if limit != "" {
+				t.Fatalf("hold %d exceeds %q", seq, limit)
+			}
+		}
+	})
+}
+
 // A reservation counts once from its grant, through its release and its claims, even before the next sync.
 func TestReservationsCountAsHolds(t *testing.T) {
 	withEnforcer(t, &placementv1.Quota{Holds: new(uint32(2))}, func(t *testing.T, _ *Enforcer, call callFunc) {

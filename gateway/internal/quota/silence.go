@@ -52,7 +52,7 @@ func (s *silence) record(now time.Duration, m *placementv1.Map, answered map[uin
 	}
 	s.since = since
 	if len(since) > 0 && slices.ContainsFunc(m.GetShards(), func(shard *placementv1.Shard) bool {
-		return lacksQuorum(shard, answered)
+		return lacksQuorum(shard, since)
 	}) {
 		if now >= s.outageEnd {
 			s.outageStart = now
@@ -68,15 +68,15 @@ func (s *silence) record(now time.Duration, m *placementv1.Map, answered map[uin
 	return countsComplete
 }
 
-// lacksQuorum reports whether at least half of the voters of a shard with locks were asked and have not responded.
-func lacksQuorum(s *placementv1.Shard, answered map[uint64]bool) bool {
+// lacksQuorum reports whether at least half of the voters of a shard with locks are silent.
+func lacksQuorum(s *placementv1.Shard, silentSince map[uint64]time.Duration) bool {
 	voters, silent := 0, 0
 	for _, r := range s.Replicas {
 		if r.Learner {
 			continue
 		}
 		voters++
-		if ok, asked := answered[r.Node]; asked && !ok {
+		if _, ok := silentSince[r.Node]; ok {
 			silent++
 		}
 	}

@@ -37,7 +37,14 @@ type account struct {
 	// counted is the shards' total at the last sync. reported is this gateway's change until the report of a sync that
 	// has not succeeded yet, and recent is the change since then.
 	counted, reported, recent Counts
+	// If incomplete is set, all syncs since incompleteSince may have lacked the counts of some shards.
+	incomplete      bool
+	incompleteSince time.Duration
 }
+
+// maxIncomplete bounds the time for which syncs cannot lower the counts, because holds also end by expiry or at other
+// gateways.
+const maxIncomplete = time.Minute
 
 func (a *account) charge(now time.Duration, b *Bucket) {
 	b.add(now, time.Duration(float64(a.limits.Pace().Cost)*a.weight))
@@ -148,7 +155,11 @@ func (a *account) sync(reportedAt time.Duration, report *nodev1.AccountReport, t
 	}
 	last := a.counted.plus(a.reported)
 	a.counted, a.reported = countsOf(t), Counts{}
-	if !complete {
+	if complete || !a.incomplete {
+		a.incompleteSince = reportedAt
+	}
+	a.incomplete = !complete
+	if !complete && reportedAt-a.incompleteSince < maxIncomplete {
 		a.counted = Counts{max(a.counted.Holds, last.Holds), max(a.counted.Waiters, last.Waiters)}
 	}
 	if t.Sessions != nil {

@@ -231,7 +231,7 @@ func (m *Meter) Report(now time.Duration) []*nodev1.SyncUsageRequest {
 
 // Sync applies the responses to one request of the latest Report. Without any, the meter continues with its last known
 // counts and its last share of each rate. Unless complete is set, the responses may lack the counts of some shards, so
-// they can raise the counts of holds and waiters but not lower them.
+// they can raise the counts of holds and waiters but, for maxIncomplete, not lower them.
 func (m *Meter) Sync(q *nodev1.SyncUsageRequest, responses []*nodev1.SyncUsageResponse, complete bool) {
 	if len(responses) == 0 {
 		return

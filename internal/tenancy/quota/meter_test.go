@@ -16,6 +16,7 @@ type cluster struct {
 	meters     []*Meter
 	ledger     *Ledger
 	ledgerDown bool
+	incomplete bool              // the responses may lack the counts of some shards
 	holds      map[string]uint64 // the shards' counts, by subject
 	// sessionReports counts the sessions in the reports that the ledger has received.
 	sessionReports int
@@ -55,7 +56,7 @@ func (c *cluster) sync(m *Meter) {
 			r.Accounts[i].Holds = c.holds[a.Subject.Name]
 			c.sessionReports += len(a.Sessions)
 		}
-		m.Sync(q, []*nodev1.SyncUsageResponse{r, {}}, true)
+		m.Sync(q, []*nodev1.SyncUsageResponse{r, {}}, !c.incomplete)
 	}
 }
 
@@ -69,6 +70,29 @@ func (c *cluster) busiest(scope Scope) []*placementv1.Usage {
 	r := c.ledger.Sync(c.now, &nodev1.SyncUsageRequest{WantTraffic: true})
 	q := &placementv1.GetUsageRequest{Scope: scope}
 	return c.meters[0].Table().Busiest(q, []*nodev1.SyncUsageResponse{r}).Usage
+}
+
+// Slow nodes can make every sync incomplete, which must not keep ended holds in the count for ever.
+func TestIncompleteSyncsKeepCountsForAMinute(t *testing.T) {
+	c := newCluster(t, 1, "CLIENT c holds:1")
+	var limit string
+	try := func() { limit = c.admit(0, Request{Client: "c", Name: "a", Adds: Counts{Holds: 1}}) }
+	c.holds["c"] = 1
+	c.run(2*time.Second, try)
+	c.holds["c"], c.incomplete = 0, true
+	admitted := 0
+	count := func() {
+		try()
+		if limit == "" {
+			admitted++
+		}
+	}
+	c.run(55*time.Second, count)
+	early := admitted
+	c.run(10*time.Second, count)
+	if early > 0 || admitted == 0 {
+		t.Errorf("admitted %d acquires within the minute, and %d in all", early, admitted)
+	}
 }
 
 // One client offers 50 times its limit for a minute. Another stays just below the same limit.
