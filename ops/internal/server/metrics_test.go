@@ -23,7 +23,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the tables in docs/reference/metrics.md")
@@ -364,9 +366,13 @@ func useLimit(t *testing.T, s *Server, cc *grpc.ClientConn) {
 	t.Helper()
 	c, ctx := lockv1.NewLockServiceClient(cc), t.Context()
 	change := &lockv1.SetLimitRequest{Name: "gpu/*", Limit: new(uint32(3)), Reason: "test"}
-	if _, err := c.SetLimit(ctx, change); err != nil {
-		t.Fatal(err)
-	}
+	until(t, "the limit to be stored", func() bool { // a ready gateway may not know the meta shard's leader yet
+		_, err := c.SetLimit(ctx, change)
+		if err != nil && status.Code(err) != codes.Unavailable {
+			t.Fatal(err)
+		}
+		return err == nil
+	})
 	session, err := c.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "trainer", TtlMs: new(uint64(60_000))})
 	if err != nil {
 		t.Fatal(err)
