@@ -88,7 +88,8 @@ func FuzzClientFrame(f *testing.F) {
 	}
 	f.Add(overrunningKey)
 	f.Add([]byte{0x0a, 11, 0x22, 9, 0x1a, 7, 0x0a, 1, 't', 0x10, 1, 0x10, 2}) // an entry with two values
-	f.Add(append(protowire.AppendVarint(nil, 1<<35|0x0a), 0))                 // the generated decoder truncates the field's number
+	// The generated decoder truncates the number of this field.
+	f.Add(append(protowire.AppendVarint(nil, 1<<35|0x0a), 0))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, want := new(lockv1.StreamRequest), new(lockv1.StreamRequest)
 		err, wantErr := decodeFromClient(b, got), proto.Unmarshal(b, want)
