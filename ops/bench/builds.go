@@ -28,25 +28,28 @@ const (
 // binary returns the path of a build.
 func (o options) binary(build string) string {
 	switch {
+	case o.copies[build] != "":
+		return o.copies[build]
 	case build == "" || len(o.baselines) == 0:
 		return o.mortise
-	case build == baseline:
+	case build == baseline || build == control:
 		return o.baselines[0]
-	case build == control:
-		return o.control
 	}
 	return build
 }
 
-// copyBaseline creates the control's binary, which the caller must remove. Processes of one file share their code in
-// the processor's caches, which would make the baseline and the control 2 to 3% cheaper than any other build.
-func (o options) copyBaseline() (path string, err error) {
-	code, err := os.ReadFile(o.baselines[0])
-	path = filepath.Join(o.dataDir, fmt.Sprint("mortise-control-", os.Getpid()))
-	if err == nil {
-		err = os.WriteFile(path, code, 0o700)
+// copyBuilds gives each build a new file in dir. Processes of one file share their code in the processor's caches,
+// which makes them 2 to 3% cheaper, and the way in which a file was written can matter too.
+func (o options) copyBuilds(dir string) (copies map[string]string, err error) {
+	copies = map[string]string{}
+	for i, build := range append([]string{"", baseline, control}, o.baselines[1:]...) {
+		code, err := os.ReadFile(o.binary(build))
+		copies[build] = filepath.Join(dir, fmt.Sprint("mortise-", i))
+		if err = cmp.Or(err, os.WriteFile(copies[build], code, 0o700)); err != nil {
+			return nil, err
+		}
 	}
-	return path, err
+	return copies, nil
 }
 
 // simultaneous reports whether the row compares builds at the same time. Only closed loops do so: the other loads

@@ -10,10 +10,8 @@ import (
 )
 
 func TestComparisonOfBuilds(t *testing.T) {
-	r := rowNamed(t, "workers-1024")
-	o := options{mortise: "new", baselines: []string{"old", "third"}, control: "copy"}
+	r, o := rowNamed(t, "workers-1024"), options{mortise: "new", baselines: []string{"old", "third"}}
 	byBinary := map[string]sample{
-		"copy":  {CPUPerPair: 80, ClientCPUPerPair: 20, PerSecond: 1000},
 		"old":   {CPUPerPair: 80, ClientCPUPerPair: 20, PerSecond: 1000},
 		"new":   {CPUPerPair: 60, ClientCPUPerPair: 20, PerSecond: 1250},
 		"third": {CPUPerPair: 80, ClientCPUPerPair: 10, PerSecond: 1100},

@@ -31,7 +31,7 @@ import (
 type options struct {
 	mortise, dataDir, results        string
 	baselines                        []string
-	control                          string // the path of a copy of the first baseline; not a flag
+	copies                           map[string]string // of the compared binaries, by build; not a flag
 	rounds, shards, targetPercent    int
 	duration, timeline, settle, idle time.Duration
 	onlyMortise                      bool

@@ -51,12 +51,15 @@ const jvmWarmUp = 24 * time.Second
 // run measures, saves and prints the selected rows. A row that fails does not prevent the others.
 func run(ctx context.Context, o options, selected []row) error {
 	if len(o.baselines) > 0 {
-		path, err := o.copyBaseline()
+		dir, err := os.MkdirTemp(o.dataDir, "mortise-builds-")
 		if err != nil {
 			return err
 		}
-		defer os.Remove(path)
-		o.control = path
+		defer os.RemoveAll(dir)
+		o.copies, err = o.copyBuilds(dir)
+		if err != nil {
+			return err
+		}
 	}
 	if len(o.baselines) > 0 || o.onlyMortise { // out of reach of `make bench-docs`
 		o.results = filepath.Join(o.results, "baseline")
