@@ -33,6 +33,11 @@ def in_use(client, prefix):
     return [lock.name for lock in client.list(prefix)]
 
 
+def test_an_oversized_set_is_refused_before_its_names_are_checked():
+    pytest.raises(mortise.InvalidError, _options.lock_names, ["a", "\n", "b", "a"], 2).match("got 3")
+    pytest.raises(mortise.InvalidError, _options.lock_names, ["a", ["b"]], 2).match("each of names must be a str")
+
+
 def write_checkpoint(grant):
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         db.execute(fence.ddl("sqlite"))

@@ -127,10 +127,10 @@ def lock_name(argument: str, value: Any) -> str:
 def lock_names(names: Iterable[str], limit: int) -> list[str]:
     """Return the distinct names in the order of their code points, which is also that of their UTF-8 bytes."""
     _require(isinstance(names, Iterable) and not isinstance(names, str), "names", "an iterable of str", names)
-    ordered = sorted({lock_name("each of names", name) for name in names})
-    if not 1 <= len(ordered) <= limit:
-        raise InvalidError(f"names must have 1 to {limit:,} distinct names (got {len(ordered):,})")
-    return ordered
+    distinct = {name if isinstance(name, str) else text("each of names", name) for name in names}
+    if not 1 <= len(distinct) <= limit:  # before the names are checked, which takes far longer
+        raise InvalidError(f"names must have 1 to {limit:,} distinct names (got {len(distinct):,})")
+    return sorted({lock_name("each of names", name) for name in distinct})
 
 
 def require_exclusive(call: str, options: LockOptions, *, strict: bool) -> None:
