@@ -1,8 +1,9 @@
 package cli
 
 import (
-	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"maps"
 	"math"
@@ -35,20 +36,28 @@ type Omit struct{}
 //   - A holder has its value in place of its options, as over HTTP.
 //   - A 64-bit hash is 16 hexadecimal digits, because many JSON parsers would round it.
 func JSON(v any, m *placementv1.Map, indent string) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", indent)
-	if err := e.Encode(jsonValue("", reflect.ValueOf(v), m)); err != nil {
+	options := []jsonv2.Options{json.DefaultOptionsV1(), jsontext.EscapeForHTML(false)}
+	if indent != "" {
+		options = append(options, jsontext.WithIndent(indent))
+	}
+	text, err := jsonv2.Marshal(jsonValue("", reflect.ValueOf(v), m), options...)
+	if err != nil {
 		panic(err) // only for a type that JSON cannot represent
 	}
-	return b.Bytes()
+	return append(text, '\n')
 }
 
-var (
-	wordStart = regexp.MustCompile(`([a-z0-9])([A-Z])|([A-Z])([A-Z][a-z])`)
-	nodeKey   = regexp.MustCompile(`(^|_)nodes?$|^(relay|replaced_by|reported_to|observer)$`)
-)
+var wordStart = regexp.MustCompile(`([a-z0-9])([A-Z])|([A-Z])([A-Z][a-z])`)
+
+// isNodeKey reports whether the numbers under a key are node IDs.
+func isNodeKey(key string) bool {
+	switch key {
+	case "relay", "replaced_by", "reported_to", "observer":
+		return true
+	}
+	lastWord := key[strings.LastIndexByte(key, '_')+1:]
+	return lastWord == "node" || lastWord == "nodes"
+}
 
 // jsonValue converts the value of a key to maps, slices and scalars.
 func jsonValue(key string, v reflect.Value, m *placementv1.Map) any {
@@ -87,7 +96,7 @@ func jsonValue(key string, v reflect.Value, m *placementv1.Map) any {
 	case uint64:
 		if strings.HasPrefix(key, "hash") {
 			return fmt.Sprintf("%016x", x)
-		} else if nodeKey.MatchString(key) {
+		} else if isNodeKey(key) {
 			return NodeName(m, x)
 		}
 	}
@@ -126,8 +135,9 @@ func jsonFields(t reflect.Type) (fields []jsonField) {
 }
 
 func jsonObject(v reflect.Value, m *placementv1.Map) map[string]any {
-	object := map[string]any{}
-	for _, f := range jsonFields(v.Type()) {
+	fields := jsonFields(v.Type())
+	object := make(map[string]any, len(fields))
+	for _, f := range fields {
 		key := f.key
 		field, _ := v.FieldByIndexErr(f.Index) // the fields of a nil embedded message are null
 		if f.Type == reflect.TypeFor[*lockv1.HoldOptions]() && field.IsValid() {
