@@ -549,6 +549,7 @@ components:
         min_hold_token: {type: integer, format: int64, description: Of the ended hold whose minimum hold is running.}
         min_hold_owner: {type: string, description: The identity that had that hold. Absent without access control.}
         pools: {type: array, items: {$ref: "#/components/schemas/Pool"}, description: The pools that wait for the lock.}
+        pools_truncated: {type: boolean, description: "Present if more than 16 pools wait, so that pools lacks some."}
         version: {type: string, description: Identifies the holds and the reservation. Empty in the fast tier.}
         reservation: {$ref: "#/components/schemas/Reservation"}
     Reservation:

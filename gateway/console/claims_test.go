@@ -77,9 +77,10 @@ func TestLockPagesClaimOnlyWhatTheyKnow(t *testing.T) {
 }
 
 func TestFullListsSayWhatMayBeMissing(t *testing.T) {
-	pools := func(n int) responses {
-		l := &lockv1.DescribeResponse{Name: "x", Pools: slices.Repeat([]*lockv1.Pool{{Turn: "turn"}}, n)}
-		return responses{"Describe": l}
+	pools := func(listed int, truncated bool) responses {
+		return responses{"Describe": &lockv1.DescribeResponse{
+			Name: "x", Pools: slices.Repeat([]*lockv1.Pool{{Turn: "turn"}}, listed), PoolsTruncated: truncated,
+		}}
 	}
 	holds := func(session string, omitted uint32) responses {
 		return listOf(&lockv1.DescribeResponse{
@@ -94,9 +95,10 @@ func TestFullListsSayWhatMayBeMissing(t *testing.T) {
 	}
 	const more = "may have more"
 	checkClaims(t, []claimCase{
-		{"16 pools", "lock?name=x", pools(16), "More pools may wait", "No client waits"},
-		{"waiters of 16 pools", "lock?name=x", pools(16), "<small>or more</small></b>Waiters", ""},
-		{"15 pools", "lock?name=x", pools(15), "", "More pools"},
+		{"17 pools", "lock?name=x", pools(16, true), "More pools wait", "No client waits"},
+		{"waiters of 17 pools", "lock?name=x", pools(16, true), "<small>or more</small></b>Waiters", ""},
+		{"17 pools, all hidden", "lock?name=x", pools(0, true), "More pools wait", "No client waits"},
+		{"16 pools", "lock?name=x", pools(16, false), "", "More pools"},
 		{"17 holds", "sessions?id=a", holds("a", 1), more, ""},
 		{"16 holds", "sessions?id=a", holds("a", 0), "", more},
 		{"holds of another session", "sessions?id=a", holds("b", 1), "", more},

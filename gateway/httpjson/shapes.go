@@ -86,7 +86,7 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 		{"min_hold_owner", nonzero(a.MinHoldOwner)}, {"pools", onlyIf(len(a.Pools) > 0, each(a.Pools, poolOut))},
 		{"permits_held", onlyIf(a.Mode == lockv1.Mode_MODE_COUNTED, a.PermitsHeld)},
 		limitAs("limit_setting", a.LimitSetting), {"overridden_limit", nonzero(a.OverriddenLimit)},
-		{"holders_omitted", nonzero(a.HoldersOmitted)},
+		{"holders_omitted", nonzero(a.HoldersOmitted)}, {"pools_truncated", nonzero(a.PoolsTruncated)},
 	}
 }
 

@@ -258,7 +258,8 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 	if d.DelayedMs > 0 {
 		d.MinHoldToken, d.MinHoldOwner = uint64(v.MinHoldToken), v.MinHoldOwner.Hex()
 	}
-	d.Reservation, d.Pools = t.describeReservation(v.Name, v.Reservation), t.poolsOf(v.Name)
+	d.Reservation = t.describeReservation(v.Name, v.Reservation)
+	d.Pools, d.PoolsTruncated = t.poolsOf(v.Name)
 	for i, h := range v.Holders {
 		d.Holders[i].Session = hex.EncodeToString(h.Session[:])
 	}

@@ -217,21 +217,25 @@ func (f *blockedFinds) sweep(name string) {
 	}
 }
 
-// poolsOf returns the pools that wait for a name, with the newest call of each.
-func (t *termEnv) poolsOf(name string) (pools []*lockv1.Pool) {
+// poolsOf returns at most maxPools of the pools that wait for a name, with the newest call of each.
+func (t *termEnv) poolsOf(name string) (pools []*lockv1.Pool, truncated bool) {
 	x := t.finds.byName[name]
 	if x == nil {
-		return nil
+		return nil, false
 	}
 	t.workLeft -= len(x.calls)
 	for _, n := range slices.Backward(x.calls) {
 		pool := n.call.req.GetFindFree().Pool
 		listed := func(p *lockv1.Pool) bool { return p.Turn == pool.Turn }
-		if pool != nil && len(pools) < maxPools && !slices.ContainsFunc(pools, listed) {
-			pools = append(pools, pool)
+		if pool == nil || slices.ContainsFunc(pools, listed) {
+			continue
 		}
+		if len(pools) == maxPools {
+			return pools, true
+		}
+		pools = append(pools, pool)
 	}
-	return pools
+	return pools, false
 }
 
 // BlockedFinds yields the FindFrees that wait in the leader of a shard, each with the current leader time. The requests

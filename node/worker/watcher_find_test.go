@@ -224,11 +224,16 @@ func TestDescribeShowsWaitingPools(t *testing.T) {
 	if pools := s.describeNow("y").Pools; len(pools) != 1 || !proto.Equal(pools[0], newest) {
 		t.Errorf("got %v, want %v", pools, newest)
 	}
+	s.run(2 * second) // that pool lapses
 	for i := range maxPools + 1 {
 		wait(1000, &lockv1.Pool{Turn: fmt.Sprint(i)})
+		x, waiting := s.describeNow("x"), i+1
+		if len(x.Pools) != min(waiting, maxPools) || x.PoolsTruncated != (waiting > maxPools) {
+			t.Errorf("of %d pools, %d are listed; truncated: %v", waiting, len(x.Pools), x.PoolsTruncated)
+		}
 	}
-	if x, other := s.describeNow("x").Pools, s.describeNow("other").Pools; len(x) != maxPools || other != nil {
-		t.Errorf("got %d pools, and %v for another name", len(x), other)
+	if other := s.describeNow("other").Pools; other != nil {
+		t.Errorf("got %v for another name", other)
 	}
 	s.run(second)
 	s.checkNoFinds(n)

@@ -54,7 +54,7 @@ func NewGraph(locks []*lockv1.DescribeResponse, minAge, readTime time.Duration) 
 	slices.SortFunc(g.locks, func(a, b *lockv1.DescribeResponse) int { return strings.Compare(a.Name, b.Name) })
 	g.linkPools()
 	for _, l := range g.locks {
-		g.Incomplete = g.Incomplete || l.Waiters > uint64(len(l.Queue)) || mayOmitPools(l)
+		g.Incomplete = g.Incomplete || l.Waiters > uint64(len(l.Queue)) || l.PoolsTruncated
 		for i, w := range l.Queue {
 			g.waits[w.Session] = append(g.waits[w.Session], queued{l, i})
 		}

@@ -69,6 +69,6 @@ func (g *Graph) hasUnknownPool(name string) bool {
 	i, _ := slices.BinarySearchFunc(g.locks, name, func(l *lockv1.DescribeResponse, name string) int {
 		return strings.Compare(l.Name, name)
 	})
-	return mayOmitPools(g.locks[i]) ||
+	return g.locks[i].PoolsTruncated ||
 		slices.ContainsFunc(g.locks[i].Pools, func(p *lockv1.Pool) bool { return g.pools[p.Turn] == nil })
 }

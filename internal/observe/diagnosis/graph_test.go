@@ -186,11 +186,12 @@ func TestDeadlocksBoundsItsWork(t *testing.T) {
 	}
 }
 
-// A waiter of a lock with a full list of pools may be the first caller of an omitted pool.
-func TestFullListOfPools(t *testing.T) {
-	for pools, want := range map[int]bool{15: false, 16: true} {
+// A waiter of a lock with a truncated list of pools may be the first caller of an omitted pool.
+func TestTruncatedListOfPools(t *testing.T) {
+	for _, want := range []bool{false, true} {
 		locks := parseLocks("x: a < b; y: b < a")
-		for i := range pools {
+		locks[0].PoolsTruncated = want
+		for i := range 16 {
 			name := fmt.Sprintf("x#pool-%016x-turn", i)
 			locks[0].Pools = append(locks[0].Pools, &lockv1.Pool{Turn: name, Size: 2, Count: 1})
 			locks = append(locks, &lockv1.DescribeResponse{Name: name})
@@ -198,7 +199,7 @@ func TestFullListOfPools(t *testing.T) {
 		g := NewGraph(locks, 0, 0)
 		d, _ := g.Deadlocks()
 		if g.Incomplete != want || len(d) != 1 || (d[0].Suspected != "") != want {
-			t.Errorf("%d pools: incomplete is %v, with the deadlocks %v", pools, g.Incomplete, d)
+			t.Errorf("truncated %v: incomplete is %v, with the deadlocks %v", want, g.Incomplete, d)
 		}
 	}
 }

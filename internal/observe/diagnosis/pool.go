@@ -7,12 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// maxPoolsListed is the bound of DescribeResponse.pools.
-const maxPoolsListed = 16
-
-// mayOmitPools reports whether the list of a lock's pools is full. A description does not count the omitted pools.
-func mayOmitPools(l *lockv1.DescribeResponse) bool { return len(l.Pools) >= maxPoolsListed }
-
 // asQueue returns a copy of a turn in which the holder is the first waiter. The holder's wait counts only from the
 // grant of the turn.
 func asQueue(turn *lockv1.DescribeResponse) *lockv1.DescribeResponse {
@@ -63,7 +57,7 @@ type Demand struct {
 	Total   uint64
 	Partial bool
 	Pools   []PoolQueue
-	// Truncated is set if further pools may wait for the lock. Total is then a lower bound too.
+	// Truncated is set if further pools wait for the lock. Total is then a lower bound too.
 	Truncated bool
 }
 
@@ -79,6 +73,6 @@ func NewDemand(lock *lockv1.DescribeResponse, pools []PoolQueue) (d Demand) {
 		}
 	}
 	d.Total += lock.Waiters
-	d.Truncated = mayOmitPools(lock)
+	d.Truncated = lock.PoolsTruncated
 	return d
 }

@@ -356,6 +356,6 @@ func withoutTimes(l *lockv1.DescribeResponse) *lockv1.DescribeResponse {
 	if l.Reservation != nil {
 		l.Reservation.RemainingMs = 0
 	}
-	l.DelayedMs, l.Pools = min(l.DelayedMs, 1), nil
+	l.DelayedMs, l.Pools, l.PoolsTruncated = min(l.DelayedMs, 1), nil, false
 	return l
 }

@@ -73,7 +73,7 @@ func poolSections(d diagnosis.Demand) (sections []any) {
 		sections = append(sections, text)
 	}
 	if d.Truncated {
-		sections = append(sections, "more pools may wait for this lock: its list of pools is full")
+		sections = append(sections, "more pools wait for this lock than can be listed")
 	}
 	return sections
 }

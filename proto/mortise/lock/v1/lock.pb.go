@@ -3338,6 +3338,8 @@ type DescribeResponse struct {
 	PermitsHeld uint32 `protobuf:"varint,16,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
 	// The number of holds that holders lacks. Describe returns at most 1,000 holders, and List at most 16.
 	HoldersOmitted uint32 `protobuf:"varint,17,opt,name=holders_omitted,json=holdersOmitted,proto3" json:"holders_omitted,omitempty"`
+	// More than 16 pools wait for this name, so pools lacks some.
+	PoolsTruncated bool `protobuf:"varint,18,opt,name=pools_truncated,json=poolsTruncated,proto3" json:"pools_truncated,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3489,6 +3491,13 @@ func (x *DescribeResponse) GetHoldersOmitted() uint32 {
 		return x.HoldersOmitted
 	}
 	return 0
+}
+
+func (x *DescribeResponse) GetPoolsTruncated() bool {
+	if x != nil {
+		return x.PoolsTruncated
+	}
+	return false
 }
 
 // Pool describes a FindFree that waits.
@@ -5250,7 +5259,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
 	"\await_ms\x18\x04 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
 	"\n" +
-	"\b_wait_ms\"\xa6\x05\n" +
+	"\b_wait_ms\"\xcf\x05\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -5270,7 +5279,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\rlimit_setting\x18\x0e \x01(\v2\x1d.mortise.lock.v1.LimitSettingR\flimitSetting\x12)\n" +
 	"\x10overridden_limit\x18\x0f \x01(\rR\x0foverriddenLimit\x12!\n" +
 	"\fpermits_held\x18\x10 \x01(\rR\vpermitsHeld\x12'\n" +
-	"\x0fholders_omitted\x18\x11 \x01(\rR\x0eholdersOmitted\"D\n" +
+	"\x0fholders_omitted\x18\x11 \x01(\rR\x0eholdersOmitted\x12'\n" +
+	"\x0fpools_truncated\x18\x12 \x01(\bR\x0epoolsTruncated\"D\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04turn\x18\x01 \x01(\tR\x04turn\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\rR\x04size\x12\x14\n" +
