@@ -3042,6 +3042,18 @@ func (m *DescribeResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.PoolsTruncated {
+		i--
+		if m.PoolsTruncated {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x90
+	}
 	if m.HoldersOmitted != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.HoldersOmitted))
 		i--
@@ -5879,6 +5891,9 @@ func (m *DescribeResponse) SizeVT() (n int) {
 	}
 	if m.HoldersOmitted != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.HoldersOmitted))
+	}
+	if m.PoolsTruncated {
+		n += 3
 	}
 	n += len(m.unknownFields)
 	return n
@@ -13877,6 +13892,26 @@ func (m *DescribeResponse) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 					break
 				}
 			}
+		case 18:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field PoolsTruncated", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.PoolsTruncated = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
