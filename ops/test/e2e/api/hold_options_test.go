@@ -42,7 +42,7 @@ func TestMinHoldCLI(t *testing.T) {
 	s := dev.Session(t, "trainer")
 	permit := e2e.Object{"session_id": s, "name": "cron/pool", "mode": "counted", "limit": 1}
 	grantHTTP(t, dev.HTTP, permit)
-	cli("lock set-limit --reason more cron/pool 2", "", "the limit of cron/pool is now 2; 1 permit in use", 0)
+	cli("lock set-limit --reason more cron/pool 2", "", "limit of cron/pool from 1 to 2; 1 permit in use", 0)
 	grantHTTP(t, dev.HTTP, permit)
 	_, o := e2e.Call(t, dev.HTTP, "SetLimit", e2e.Object{"name": "cron/pool", "limit": 1, "reason": "less"})
 	if o.Number(t, "previous_limit") != 2 || o.Number(t, "permits_held") != 2 {
