@@ -314,7 +314,7 @@ func TestFullListsSayWhatMayBeMissing(t *testing.T) {
 	for _, name := range names[1:] {
 		waitInPool(t, job, []string{names[0], name}, 1)
 	}
-	const notice = "ore pools may wait for this lock"
+	const notice = "ore pools wait for this lock"
 	awaitText(t, sharedOutput(t, "lock show crowded/1"), `someone +\d+ +\S+ +16\+ .*`+notice)
 	awaitText(t, sharedOutput(t, "lock why crowded/1"), "has at least 16 waiters.*"+notice)
 	awaitText(t, sharedOutput(t, "lock why -o json crowded/1"), `"incomplete": true`)
