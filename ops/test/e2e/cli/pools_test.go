@@ -307,7 +307,6 @@ func TestPoolOnOldServersNamesTheRemedy(t *testing.T) {
 	}
 }
 
-// The servers cut these lists without a mark, so this test also checks that the readers know the servers' bounds.
 func TestFullListsSayWhatMayBeMissing(t *testing.T) {
 	names, job := poolOf("crowded/", 18), openJob(t, "job")
 	e2e.Must(openOther(t).LockAll(t.Context(), names))(t)
