@@ -98,3 +98,14 @@ func TestEvictionIsIndependentOfGC(t *testing.T) {
 		t.Error("the replicas differ")
 	}
 }
+
+func TestExpiredResultIsFreed(t *testing.T) {
+	r := newRig(t)
+	r.occupy("busy")
+	r.do(bySession(KindAcquire, numbered(1), "busy"))
+	r.time += LeaderTime(defaultRetention.Results)
+	r.apply()
+	if err := r.m.Check(); err != nil || r.m.discards[DiscardExpiredResult] != 1 {
+		t.Errorf("got the discards %v, and the error %v", r.m.discards, err)
+	}
+}
