@@ -98,6 +98,7 @@ func TestFullListsSayWhatMayBeMissing(t *testing.T) {
 		{"17 pools", "lock?name=x", pools(16, true), "More pools wait", "No client waits"},
 		{"waiters of 17 pools", "lock?name=x", pools(16, true), "<small>or more</small></b>Waiters", ""},
 		{"17 pools, all hidden", "lock?name=x", pools(0, true), "More pools wait", "No client waits"},
+		{"list with hidden pools", "locks", listOf(&lockv1.DescribeResponse{PoolsTruncated: true}), ">pool<", ""},
 		{"16 pools", "lock?name=x", pools(16, false), "", "More pools"},
 		{"17 holds", "sessions?id=a", holds("a", 1), more, ""},
 		{"16 holds", "sessions?id=a", holds("a", 0), "", more},

@@ -201,7 +201,7 @@ func listContended(ctx context.Context, invoke Invoke, minAge time.Duration) (li
 			if minAge > 0 && (len(l.Holders) == 0 || l.Holders[0].HeldForMs < uint64(minAge.Milliseconds())) {
 				continue
 			}
-			if len(l.Pools) > 0 && l.Waiters == 0 {
+			if (len(l.Pools) > 0 || l.PoolsTruncated) && l.Waiters == 0 {
 				complete = list.add(l.Name, &list.pooled) && complete
 			} else if !list.add(l.Name, &list.queues) {
 				return list, nil
