@@ -248,7 +248,7 @@ func failureError(f *lockv1.Failure) error {
 			e.kind = ErrSessionEnded
 		case reason.ReservationEnded:
 			e.kind = ErrReservationEnded
-		case reason.NoLimit, reason.LimitMismatch:
+		case reason.LimitMismatch:
 			e.kind = ErrInvalid
 		case reason.NotHolder:
 			e.kind = ErrDenied

@@ -80,8 +80,9 @@ func (r *shardEnv) overLimit(name string) *lockv1.Failure {
 	return f
 }
 
+// noLimit has the code of any other missing field, from which the SDKs derive the type of the error.
 func noLimit(name string) *lockv1.Failure {
-	f := fail(codes.FailedPrecondition, reason.NoLimit,
+	f := fail(codes.InvalidArgument, reason.NoLimit,
 		"no limit is set for this counted lock; set a limit with mortise lock set-limit, or pass a limit")
 	if limit.SkippedByPatterns(name) {
 		f.Message += "; a pattern does not apply to this name, which has the form of the semaphore of a group or pool"

@@ -120,7 +120,7 @@ func (m *Model) checkLimit(r *lockv1.AcquireRequest) *lockv1.Failure {
 	differs := func(h *acquire) bool { return h.Mode == r.Mode && h.GetLimit() != r.GetLimit() }
 	switch set := m.Limits[r.Name]; {
 	case r.Mode == lockv1.Mode_MODE_COUNTED && set == 0 && r.Limit == nil:
-		return failure(codes.FailedPrecondition, reason.NoLimit)
+		return failure(codes.InvalidArgument, reason.NoLimit)
 	case set == 0 && slices.ContainsFunc(m.holds(r.Name), differs), set > 0 && r.GetPermits() > set:
 		return failure(codes.FailedPrecondition, reason.LimitMismatch)
 	}

@@ -68,8 +68,7 @@ export function errorOf(status: number, { error }: ErrorBody): MortiseError {
   else if (status === 429) kind = QuotaError;
   else if (status >= 499 && status !== 501) kind = UnavailableError;
   else if (["CALL_SUPERSEDED", "WRONG_CLUSTER", "UPGRADE_REQUIRED"].includes(error.reason)) kind = UnavailableError;
-  else if (error.code === "INVALID_ARGUMENT") kind = InvalidError;
-  else if (["NO_LIMIT", "LIMIT_MISMATCH"].includes(error.reason)) kind = InvalidError;
+  else if (error.code === "INVALID_ARGUMENT" || error.reason === "LIMIT_MISMATCH") kind = InvalidError;
   const result = new kind(error.message, error.reason, error.retry_after_ms);
   if (result instanceof QuotaError) result.limitName = error.limit_name;
   return result;

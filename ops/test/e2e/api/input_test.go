@@ -47,7 +47,7 @@ func TestBadInput(t *testing.T) {
 		{"fractional wait", "Acquire", acquire(`"wait_ms":1.5`), "INVALID_ARGUMENT", "wait_ms", "whole"},
 		{"wait as text", "Acquire", acquire(`"wait_ms":"5"`), "INVALID_ARGUMENT", "wait_ms", "whole"},
 		{"long lock-delay", "Acquire", acquire(`"lock_delay_ms":60001`), "INVALID_ARGUMENT", "lock_delay_ms", "60000"},
-		{"counted without limit", "Acquire", acquire(`"mode":"counted"`), "FAILED_PRECONDITION", "limit", "set-limit"},
+		{"counted without limit", "Acquire", acquire(`"mode":"counted"`), "INVALID_ARGUMENT", "limit", "set-limit"},
 		{"limit 0", "Acquire", acquire(`"mode":"counted","limit":0`), "INVALID_ARGUMENT", "limit", "1"},
 		{"permits 0", "Acquire", acquire(`"mode":"counted","limit":3,"permits":0`), "INVALID_ARGUMENT", "permits", "1"},
 		{

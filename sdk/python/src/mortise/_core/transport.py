@@ -106,7 +106,7 @@ def _rejection(status: int, error: Json) -> MortiseError:
         kind = QuotaError
     elif (status >= 499 and status != 501) or error["reason"] in ("CALL_SUPERSEDED", "WRONG_CLUSTER"):
         kind = UnavailableError
-    elif error["code"] == "INVALID_ARGUMENT" or error["reason"] in ("NO_LIMIT", "LIMIT_MISMATCH"):
+    elif error["code"] == "INVALID_ARGUMENT" or error["reason"] == "LIMIT_MISMATCH":
         kind = InvalidError
     rejection = kind(error["message"], error["reason"], error["retry_after_ms"] / 1000)
     if isinstance(rejection, QuotaError):

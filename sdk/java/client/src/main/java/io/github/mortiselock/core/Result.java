@@ -21,7 +21,6 @@ import java.util.Set;
  */
 record Result(Json body, long sent, MortiseException error, boolean broken, boolean unsent) {
     private static final Set<String> TRANSIENT_REASONS = Set.of("CALL_SUPERSEDED", "WRONG_CLUSTER", "UPGRADE_REQUIRED");
-    private static final Set<String> LIMIT_REASONS = Set.of("NO_LIMIT", "LIMIT_MISMATCH");
 
     static Result failure(MortiseException error) {
         return new Result(null, 0, error, false, false);
@@ -43,7 +42,7 @@ record Result(Json body, long sent, MortiseException error, boolean broken, bool
             return new QuotaException(message, reason, retryAfter, error.string("limit_name"));
         } else if (status >= 499 && status != 501 || TRANSIENT_REASONS.contains(reason)) {
             return new UnavailableException(message, reason, retryAfter);
-        } else if (error.string("code").equals("INVALID_ARGUMENT") || LIMIT_REASONS.contains(reason)) {
+        } else if (error.string("code").equals("INVALID_ARGUMENT") || "LIMIT_MISMATCH".equals(reason)) {
             return new InvalidRequestException(message, reason);
         }
         return new MortiseException(message, reason, retryAfter);
