@@ -15,7 +15,8 @@
 // The tests of upgrades and of recorded data share one description of a cluster's past, startWithPast, and one check
 // of it, checkPast. The past consists of changes of hosts and of eras. An era is one admin change of every kind, and
 // one lock in every state, under a prefix of its own. From cluster version 2, an era also has a team, a take-over and a
-// nonce. The tests add an era after each upgrade and while the builds are mixed.
+// nonce. From version 3, it has limits as settings, and the starts of its reservations. The tests add an era after each
+// upgrade and while the builds are mixed.
 //
 // An archive in testdata is never changed. With -baselines, TestRecordedData adds the archive of this build's newest
 // cluster version, if it is missing. The checks must therefore keep passing for the eras of the existing archives.

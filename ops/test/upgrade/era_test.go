@@ -30,6 +30,8 @@ type era struct {
 	Version  uint32            // the cluster version, which is 0 in the archive of version 1
 	Sessions map[string]string // by client name
 	Tokens   map[string]uint64 // the last fencing token of each lock, by its name without the prefix
+	// ReservedUnixMs has the start of each reservation, from cluster version 3.
+	ReservedUnixMs map[string]int64
 }
 
 func (e *era) lock(name string) string { return e.Name + "/" + name }
@@ -73,6 +75,9 @@ func (c *testCluster) addEraLedBy(name string, leader *cluster.Server) {
 	c.addTeam(e)
 	c.takeOver(e)
 	c.holdWithNonce(e)
+	if e.Version >= 3 {
+		c.addVersion3(e)
+	}
 	c.admin("pin set %s us --fallback eu --yes --wait %v", e.lock("us/"), patience)
 	c.reshard(e)
 	if leader != nil && c.Leaders()[0] != leader {

@@ -105,6 +105,9 @@ func (c *testCluster) checkPast() {
 		if e.Version >= 2 {
 			c.checkVersion2(e)
 		}
+		if e.Version >= 3 {
+			c.checkVersion3(e)
+		}
 	}
 }
 
