@@ -137,11 +137,6 @@ func (t *Tracker) Expect(now time.Duration, m *placementv1.Map) {
 	}
 }
 
-// JoinedAfter reports whether the node has joined the cluster after both the given time and the tracker's start.
-func (t *Tracker) JoinedAfter(id uint64, at time.Duration) bool {
-	return t.expected[id] > max(at, t.since)
-}
-
 // Forget drops the nodes and shards that are not in the map.
 func (t *Tracker) Forget(m *placementv1.Map) {
 	nodes, shards := make(map[uint64]bool, len(m.GetNodes())), make(map[uint32]bool, len(m.GetShards()))

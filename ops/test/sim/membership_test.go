@@ -63,18 +63,26 @@ var _ = sample.Add(TestHostsReplacedWithoutAdmin)
 
 // TestHostsReplacedWithoutAdmin crashes the node of the placement driver every 45 s, with default settings.
 func TestHostsReplacedWithoutAdmin(t *testing.T) {
-	t.Run("three voters", func(t *testing.T) { replaceDrivers(t, 3) })
-	t.Run("five voters", func(t *testing.T) { replaceDrivers(t, 5) })
+	t.Run("three voters", func(t *testing.T) { replaceDrivers(t, 3, false) })
+	t.Run("five voters", func(t *testing.T) { replaceDrivers(t, 5, false) })
+	// The next driver has not seen the join, and five voters would survive another failure.
+	t.Run("successor first", func(t *testing.T) { replaceDrivers(t, 5, true) })
 }
 
-func replaceDrivers(t *testing.T, nodes int) {
+func replaceDrivers(t *testing.T, nodes int, successorFirst bool) {
 	w := scenario(t, Config{Seed: 1, Nodes: nodes, Shards: 2 * nodes, Gateways: 2, Driver: true})
 	finish := holdInEachShard(t, w)
 	for range 4 {
+		if successorFirst {
+			w.addNode(0)
+			w.Run(10 * second)
+		}
 		old := w.leader(0)
 		old.crash(true)
 		old.dead = true
-		w.addNode(0)
+		if !successorFirst {
+			w.addNode(0)
+		}
 		w.Run(45 * second)
 		if m := w.maps.newest; len(m.Nodes) != nodes {
 			t.Fatalf("node %d is still a member, with %d replicas", old.id, placement.ReplicaCounts(m)[uint64(old.id)])

@@ -66,7 +66,7 @@ func (c *testCluster) startWithPast(binary string) {
 	eu3 := c.Server("eu3")
 	departed := c.NodeID(eu3)
 	c.discard(eu3)
-	// A driver that starts after the join of eu6 would not repair the meta shard until eu3 is dead.
+	// A driver of 0.2.0 that starts after the join of eu6 would not repair the meta shard until eu3 is dead.
 	c.eventually("the meta shard to have its lasting leader", func() error {
 		if s := c.Leaders()[0]; s == nil || s == eu3 || !strings.HasPrefix(s.Name, "eu") {
 			return errors.New("no running node of its home region leads")

@@ -56,7 +56,7 @@
 //   - B14. Balancing moves no replica or leader between regions. While fewer than three regions have a node that is up,
 //     no rule moves a voter between regions if the voter's shard must span regions (placement.MustSpanRegions).
 //   - B15. A voter that has been down for placement.UrgentRepairAfter, and is not draining, is replaced within its
-//     region if the shard tolerates no further failure, or if a new node can take its place. Only the replacement in a
+//     region if the shard tolerates no further failure, or if the region has a surplus (M24). Only the replacement in a
 //     shard that tolerates no further failure can worsen the spread over zones. A crash loop counts as downtime, here
 //     and for B12.
 //   - B16. The leaders of a busy node move to nodes that are not busy. The leaders of other nodes gather on the node

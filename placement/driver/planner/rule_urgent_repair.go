@@ -42,13 +42,14 @@ func (p *ClusterState) atRisk(s *placementv1.Shard) bool {
 	return len(s.Replicas)-len(p.Loads.Shard(s.Id).Report.GetIneligibleNodes()) == len(s.Replicas)/2+1
 }
 
-// hasSuccessor reports whether a node that has recently joined can take over a replica of s from the given node, with
-// the same spread. That suggests a replaced host, and not a reboot.
+// hasSuccessor reports whether the region of the given node has recently grown, and a spare there can take over a
+// replica of s with the same spread. That suggests a replaced host, and not a reboot. The evidence comes from the map,
+// because the node that is down may have been the driver that saw the join.
 func (ps *planState) hasSuccessor(s *shard, replica uint64, from *node) bool {
 	spread := ps.spreadOf(s)
-	return slices.ContainsFunc(ps.nodes, func(n node) bool {
-		return n.Region == from.Region && ps.Loads.JoinedAfter(n.Id, ps.Now-placement.SuccessorAge) &&
-			ps.canHost(&n, s) && spread.Excess(append(ps.members(s, replica), n.Node)) <= spread.Excess(ps.members(s))
+	return ps.Map.Surplus[from.Region] > 0 && slices.ContainsFunc(ps.nodes, func(n node) bool {
+		return n.Region == from.Region && ps.canHost(&n, s) &&
+			spread.Excess(append(ps.members(s, replica), n.Node)) <= spread.Excess(ps.members(s))
 	})
 }
 

@@ -19,6 +19,7 @@ func TestUrgentRepair(t *testing.T) {
 	near, far := spare("eu", "a"), spare("eu", "b")
 	drain := &placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DRAINING}
 	pause := balanceUpdate(&placementv1.Balance{PausedBy: "ann"})
+	aged := &placementv1.ClearSurplusCommand{Region: "eu", Surplus: 1}
 	const late = 21 * time.Second
 	for _, tc := range []struct {
 		name    string
@@ -35,7 +36,9 @@ func TestUrgentRepair(t *testing.T) {
 		{"announced restart", cluster{nodes: 3}, 30 * time.Minute, []placement.Command{near, drain}, ""},
 		{"paused", cluster{nodes: 3}, late, []placement.Command{near, pause}, ""},
 		{"leaders reach the node", cluster{nodes: 3, silentReplicate: true}, late, []placement.Command{near}, ""},
-		{"four of five", cluster{nodes: 5}, late, []placement.Command{near}, ""},
+		{"four of five", cluster{nodes: 5}, late, []placement.Command{near, aged}, ""},
+		{"four of five, and a successor", cluster{nodes: 5}, late, []placement.Command{near}, "aa"},
+		{"four of five, and a new node in another zone", cluster{nodes: 5}, late, []placement.Command{far}, ""},
 		{"three of five", cluster{nodes: 5, unfit: map[uint64]bool{2: true}}, late, []placement.Command{near}, "aa"},
 	} {
 		c := tc.cluster
