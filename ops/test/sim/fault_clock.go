@@ -126,8 +126,11 @@ func (c *wallClocks) mayBeWrong(p *proc) bool {
 func (c *wallClocks) staysMinority(m *placementv1.Map, n *node) bool {
 	return !slices.ContainsFunc(m.Shards, func(s *placementv1.Shard) bool {
 		own := placement.ReplicaOn(s, uint64(n.id))
-		voters, wrong := 0, 0
+		voters, currentVoters, wrong := 0, 0, 0 // voters omits those that are leaving
 		for _, r := range s.Replicas {
+			if !r.Learner {
+				currentVoters++
+			}
 			if keepsState(m, s, r) {
 				voters++
 			}
@@ -136,7 +139,8 @@ func (c *wallClocks) staysMinority(m *placementv1.Map, n *node) bool {
 			}
 		}
 		recovering := own.GetRecoveredFrom() != 0 || placement.MigrationOf(m, s.Id).GetRecoveringShard() != 0
-		return own != nil && 2*wrong >= voters && (wrong > 1 || voters == 1 && (recovering || grantsAlone(m, s)))
+		alone := voters == 1 || currentVoters == 1
+		return own != nil && 2*wrong >= voters && (wrong > 1 || alone && (recovering || grantsAlone(m, s)))
 	})
 }
 
