@@ -12,12 +12,14 @@ const (
 	maxCampaignAttempts = 3
 )
 
-// earlyCampaign schedules an election before the election timeout, because the leader's node is down.
-// PreVote keeps a false alarm from deposing a healthy leader.
+// earlyCampaign schedules an election before the election timeout, because the leader's node is down, or because
+// a voter has timed out and cannot win. PreVote keeps a false alarm from deposing a healthy leader.
 type earlyCampaign struct {
 	active   bool
 	ticks    int // until the next attempt
 	attempts int // remaining
+	// inPlace marks a campaign in place of another voter, which a vote cancels.
+	inPlace bool
 }
 
 // Budget is the work that the host still allows across its groups in one tick. It spreads the elections after a node
@@ -36,19 +38,43 @@ func (g *Group) ReportDown(n NodeID, budget *Budget) bool {
 	g.Quiescence.wake(g.cfg.ElectionTick)
 	_ = g.Raft.ForgetLeader()
 	g.host.Wake()
-	rank := 0
-	for _, p := range g.Peers {
-		switch {
-		case !g.IsVoter(p.Replica):
-		case p.Replica == g.ID:
-			g.early = earlyCampaign{active: true, ticks: rank * campaignStaggerTicks, attempts: maxCampaignAttempts}
-			g.maybeCampaign(budget)
-			return true
-		case !g.host.NodeDown(p.Node):
-			rank++
-		}
+	if g.IsVoter(g.ID) {
+		g.early = earlyCampaign{active: true, ticks: g.stagger(raft.None), attempts: maxCampaignAttempts}
+		g.maybeCampaign(budget)
 	}
 	return true
+}
+
+// stagger returns the ticks by which this voter lets the live voters before it in Peers campaign first.
+func (g *Group) stagger(except uint64) (ticks int) {
+	for _, p := range g.Peers {
+		if p.Replica == g.ID {
+			break
+		}
+		if p.Replica != except && g.IsVoter(p.Replica) && !g.host.NodeDown(p.Node) {
+			ticks += campaignStaggerTicks
+		}
+	}
+	return ticks
+}
+
+// campaignInPlace schedules an early campaign if this voter has no leader, and has rejected a PreVote for its shorter
+// log. The group would otherwise wait for this voter's own timeout, which is up to twice as long as the sender's. A
+// voter that has campaigned in this term abstains, because a leader that has stepped down is probably still impaired.
+func (g *Group) campaignInPlace(preVote *raftpb.Message) {
+	last := g.Log.Last()
+	lastTerm, _ := g.Log.Term(last)
+	shorter := preVote.GetLogTerm() < lastTerm || preVote.GetLogTerm() == lastTerm && preVote.GetIndex() < last
+	s := g.Raft.BasicStatus()
+	leaderless := s.Lead == raft.None || g.leaderSilence >= g.cfg.ElectionTick
+	if !shorter || !leaderless || preVote.GetTerm() <= s.GetTerm() || preVote.GetTerm() == g.yieldedTerm ||
+		s.GetVote() == g.ID || !g.IsVoter(g.ID) || g.early.active || g.host.Now() < g.nextInPlace {
+		return
+	}
+	_ = g.Raft.ForgetLeader()
+	g.host.Wake()
+	g.nextInPlace = g.host.Now() + g.ElectionTimeout()
+	g.early = earlyCampaign{active: true, ticks: 1 + g.stagger(preVote.GetFrom()), attempts: 1, inPlace: true}
 }
 
 // Tick advances raft's clock, or the timeout of a quiescent member.
@@ -103,6 +129,9 @@ func (g *Group) maybeCampaign(budget *Budget) {
 func (g *Group) recordVote(request *raftpb.Message) {
 	if s := g.Raft.BasicStatus(); s.GetTerm() == request.GetTerm() && s.GetVote() == request.GetFrom() {
 		g.voteSettles = g.host.Now() + g.ElectionTimeout()/2
+		if g.early.inPlace {
+			g.early = earlyCampaign{}
+		}
 	}
 }
 

@@ -70,3 +70,45 @@ func TestVoterIgnoresPreVotesBriefly(t *testing.T) {
 		t.Error("the member still ignores the rival after half an election timeout")
 	}
 }
+
+// ticksToPreVote ticks the member until it sends a PreVote, and returns 0 if it sends none within the limit.
+func ticksToPreVote(g *Group, limit int) int {
+	for i := range limit {
+		g.Tick(&Budget{Campaigns: 1})
+		if slices.ContainsFunc(g.Ready().Messages, func(m *raftpb.Message) bool {
+			return m.GetType() == raftpb.MsgPreVote
+		}) {
+			return i + 1
+		}
+	}
+	return 0
+}
+
+func TestCampaignInPlaceOfShorterLog(t *testing.T) {
+	// Raft's own timeout needs at least ten ticks.
+	const early = 9
+	preVote := func(g *Group, index, term uint64) {
+		g.Step(&raftpb.Message{
+			Type: raftpb.MsgPreVote.Enum(), From: new(uint64(2)), To: new(g.ID), Term: new(g.Term + 1),
+			Index: &index, LogTerm: &term,
+		})
+		g.Ready()
+	}
+	for name, c := range map[string]struct {
+		history func(*Group)
+		want    int
+	}{
+		"shorter log": {func(g *Group) { preVote(g, 0, 1) }, 1},
+		"older log":   {func(g *Group) { preVote(g, 5, 0) }, 1},
+		"equal log":   {func(g *Group) { preVote(g, 1, 1) }, 0},
+		"live leader": {func(g *Group) { responds(g, raftpb.MsgHeartbeat, 3, 1); preVote(g, 0, 1) }, 0},
+		"later vote":  {func(g *Group) { preVote(g, 0, 1); responds(g, raftpb.MsgVote, 3, 2) }, 0},
+		"repetition":  {func(g *Group) { preVote(g, 0, 1); ticksToPreVote(g, 1); preVote(g, 0, 1) }, 0},
+	} {
+		g := newVoter(t, &clockHost{now: 1})
+		c.history(g)
+		if got := ticksToPreVote(g, early-1); got != c.want {
+			t.Errorf("%s: the member campaigned after %d ticks, want %d (0 is never)", name, got, c.want)
+		}
+	}
+}

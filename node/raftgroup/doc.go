@@ -14,7 +14,8 @@
 //   - messages.go rejects malformed messages, because some of them would make raft panic.
 //   - integrity.go detects from a leader's messages that this member has lost entries that it had acknowledged, for
 //     example after a restore from an old copy.
-//   - campaign.go starts an election as soon as the connection to the leader breaks, and avoids split votes.
+//   - campaign.go starts an election as soon as the connection to the leader breaks or another voter's campaign
+//     fails, and avoids split votes.
 //   - leader.go proposes entries, and drops redundant appends and heartbeats.
 //   - readindex.go lets many reads and renewals share one confirmation of the leadership.
 //   - confchange.go changes the members, and transfer.go the leader.

@@ -77,6 +77,7 @@ type Group struct {
 	leaderSilence int
 	early         earlyCampaign
 	voteSettles   Time   // see awaitsWinner
+	nextInPlace   Time   // the earliest time of another campaignInPlace
 	yielded       bool   // in the current PreVote; see breakTie
 	yieldedTerm   uint64 // the last term for which this member yielded
 	lastRead      readPosition

@@ -70,8 +70,11 @@ func (g *Group) Step(m *raftpb.Message) {
 		}
 	}
 	_ = g.Raft.Step(m) // an error means that raft ignored the message
-	if m.GetType() == raftpb.MsgVote {
+	switch m.GetType() {
+	case raftpb.MsgVote:
 		g.recordVote(m)
+	case raftpb.MsgPreVote:
+		g.campaignInPlace(m)
 	}
 }
 
