@@ -19,6 +19,13 @@ import (
 // footprint is what a process uses, or its growth per connection or per call. liveBytes includes the stacks.
 type footprint struct{ goroutines, liveBytes, allocations, allocatedBytes float64 }
 
+func (f footprint) minus(g footprint) footprint {
+	return footprint{
+		f.goroutines - g.goroutines, f.liveBytes - g.liveBytes,
+		f.allocations - g.allocations, f.allocatedBytes - g.allocatedBytes,
+	}
+}
+
 var _ = sample.Add(TestClientCost)
 
 // TestClientCost bounds what a connection and a call cost a gateway and the Go SDK, through real gRPC. As in a fleet,
@@ -43,8 +50,8 @@ func TestClientCost(t *testing.T) {
 	pair := func(i int) {
 		e2e.Release(t, e2e.Lock(t, clients[i%len(clients)], fmt.Sprintf("%060d", i), time.Minute))
 	}
-	// measure runs f n times, and checks the growth of both processes per unit. A limit of 0 is not checked.
-	measure := func(unit string, units, n int, f func(int), gatewayLimit, sdkLimit footprint) error {
+	// measure runs f n times, and returns the growth of both processes.
+	measure := func(n int, f func(int)) (ofGateway, ofSDK footprint) {
 		// A scrape allocates as much as hundreds of calls, so both scrapes are outside the measurement.
 		goroutines := cluster.Metric(t, gateway.HTTP, "go_goroutines")
 		gatewayBefore, sdkBefore := serverMemory(t, gateway), ownFootprint()
@@ -53,28 +60,37 @@ func TestClientCost(t *testing.T) {
 		}
 		sdkAfter, gatewayAfter := ownFootprint(), serverMemory(t, gateway)
 		gatewayBefore.goroutines, gatewayAfter.goroutines = goroutines, cluster.Metric(t, gateway.HTTP, "go_goroutines")
-		return errors.Join(
-			checkGrowth(t, "gateway, per "+unit, units, gatewayBefore, gatewayAfter, gatewayLimit),
-			checkGrowth(t, "SDK, per "+unit, units, sdkBefore, sdkAfter, sdkLimit))
+		return gatewayAfter.minus(gatewayBefore), sdkAfter.minus(sdkBefore)
 	}
 	for i := range 20 { // the first connections also initialize shared state
 		connect(i)
 	}
-	// On a busy machine, more renewals and reports fall into a measurement.
 	cluster.Eventually(t, time.Minute, "calls within the limits", func() error {
-		return measure("call", 2*pairs, pairs, pair,
-			footprint{allocations: 53, allocatedBytes: 4600},
-			footprint{allocations: 30, allocatedBytes: 2300})
+		start := time.Now()
+		busyGateway, busySDK := measure(pairs, pair)
+		// Renewals, probes and reports grow with the time that the calls take, which depends on the machine. An idle
+		// period of the same length shows their part.
+		elapsed := time.Since(start)
+		idleGateway, idleSDK := measure(1, func(int) { time.Sleep(elapsed) })
+		return errors.Join(
+			checkGrowth(t, "gateway, per call", 2*pairs, busyGateway.minus(idleGateway),
+				footprint{allocations: 53, allocatedBytes: 4450}),
+			checkGrowth(t, "SDK, per call", 2*pairs, busySDK.minus(idleSDK),
+				footprint{allocations: 29, allocatedBytes: 2250}))
 	})
-	err := measure("connection", connections, connections, connect,
-		footprint{goroutines: 5.5, liveBytes: 59_000, allocations: 400},
-		footprint{goroutines: 8.5, liveBytes: 74_000, allocations: 730})
+	ofGateway, ofSDK := measure(connections, connect)
+	err := errors.Join(
+		checkGrowth(t, "gateway, per connection", connections, ofGateway,
+			footprint{goroutines: 5.5, liveBytes: 55_000, allocations: 380}),
+		checkGrowth(t, "SDK, per connection", connections, ofSDK,
+			footprint{goroutines: 7.5, liveBytes: 72_000, allocations: 710}))
 	if err != nil {
 		t.Error(err)
 	}
 }
 
-func checkGrowth(t *testing.T, subject string, units int, before, after, limit footprint) (err error) {
+// checkGrowth checks the growth per unit. A limit of 0 is not checked.
+func checkGrowth(t *testing.T, subject string, units int, growth, limit footprint) (err error) {
 	check := func(name string, growth, limit float64) {
 		if limit == 0 {
 			return
@@ -85,10 +101,10 @@ func checkGrowth(t *testing.T, subject string, units int, before, after, limit f
 			err = errors.Join(err, fmt.Errorf("%s: %.1f %s, want at most %v", subject, got, name, limit))
 		}
 	}
-	check("goroutines", after.goroutines-before.goroutines, limit.goroutines)
-	check("live bytes", after.liveBytes-before.liveBytes, limit.liveBytes)
-	check("allocations", after.allocations-before.allocations, limit.allocations)
-	check("allocated bytes", after.allocatedBytes-before.allocatedBytes, limit.allocatedBytes)
+	check("goroutines", growth.goroutines, limit.goroutines)
+	check("live bytes", growth.liveBytes, limit.liveBytes)
+	check("allocations", growth.allocations, limit.allocations)
+	check("allocated bytes", growth.allocatedBytes, limit.allocatedBytes)
 	return err
 }
 
