@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 )
 
@@ -35,6 +36,10 @@ func TestCrashLoop(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.Run(15 * time.Minute)
+			// The spare is now too old to be a successor. The controller, which this simulator omits, records that.
+			if err := c.Apply(&placementv1.ClearSurplusCommand{Region: "eu", Surplus: 1}); err != nil {
+				t.Fatal(err)
+			}
 			before, moves := int(placement.ReplicaCounts(c.Map())[3]), c.Result.Moves
 			for range tc.restarts {
 				c.Kill(3)
