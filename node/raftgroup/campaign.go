@@ -95,7 +95,7 @@ func (g *Group) Tick(budget *Budget) {
 		_ = g.Raft.ForgetLeader()
 	}
 	switch {
-	case g.leader != nil, g.Lead != raft.None, g.early.attempts <= 0:
+	case g.leader != nil, g.early.attempts <= 0, g.Raft.BasicStatus().Lead != raft.None:
 		g.early = earlyCampaign{}
 	case g.State != raft.StateCandidate:
 		g.early.ticks--

@@ -85,8 +85,7 @@ func ticksToPreVote(g *Group, limit int) int {
 }
 
 func TestCampaignInPlaceOfShorterLog(t *testing.T) {
-	// Raft's own timeout needs at least ten ticks.
-	const early = 9
+	const beforeTimeout = 8 // ticks
 	preVote := func(g *Group, index, term uint64) {
 		g.Step(&raftpb.Message{
 			Type: raftpb.MsgPreVote.Enum(), From: new(uint64(2)), To: new(g.ID), Term: new(g.Term + 1),
@@ -107,8 +106,19 @@ func TestCampaignInPlaceOfShorterLog(t *testing.T) {
 	} {
 		g := newVoter(t, &clockHost{now: 1})
 		c.history(g)
-		if got := ticksToPreVote(g, early-1); got != c.want {
+		if got := ticksToPreVote(g, beforeTimeout); got != c.want {
 			t.Errorf("%s: the member campaigned after %d ticks, want %d (0 is never)", name, got, c.want)
 		}
+	}
+}
+
+// The host can tick between the PreVote and the next Ready, while Group.Lead still names the silent leader.
+func TestCampaignInPlaceBeforeReady(t *testing.T) {
+	g := newVoter(t, &clockHost{now: 1})
+	responds(g, raftpb.MsgHeartbeat, 3, 1)
+	g.leaderSilence = g.cfg.ElectionTick // ticks could reach raft's random timeout
+	g.Step(&raftpb.Message{Type: raftpb.MsgPreVote.Enum(), From: new(uint64(2)), To: new(g.ID), Term: new(g.Term + 1)})
+	if ticksToPreVote(g, 1) != 1 {
+		t.Error("the member did not campaign")
 	}
 }
