@@ -86,7 +86,7 @@ type Limits struct {
 	ExpirePerEntry int
 	// Transfers bounds the concurrent leadership transfers of a drain. Default: 8.
 	Transfers int
-	// Campaigns bounds the elections per tick that start early because the connection to a leader broke. Default: 64.
+	// Campaigns bounds the elections per tick that start before the election timeout. Default: 64.
 	Campaigns int
 	// Wakes bounds the quiescent followers per tick that wake because their leader is silent. Shards with holds or
 	// requests are exempt. Default: 128.

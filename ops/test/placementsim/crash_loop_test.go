@@ -18,14 +18,16 @@ func TestCrashLoop(t *testing.T) {
 		spareZone string
 		restarts  int
 		uptime    time.Duration
+		successor bool
 		replaced  bool
 	}{
-		{"no tolerance left", 3, "c", 8, 4 * time.Second, true},
-		{"spare in another zone", 3, "a", 30, 4 * time.Second, true},
-		{"four of five, briefly", 5, "c", 8, 4 * time.Second, false},
-		{"four of five, for long", 5, "c", 100, 4 * time.Second, true},
-		{"two restarts", 3, "a", 2, 20 * time.Second, false},
-		{"occasional restarts", 3, "a", 8, time.Minute, false},
+		{"no tolerance left", 3, "c", 8, 4 * time.Second, false, true},
+		{"spare in another zone", 3, "a", 30, 4 * time.Second, false, true},
+		{"four of five, briefly", 5, "c", 8, 4 * time.Second, false, false},
+		{"four of five, with a successor", 5, "c", 8, 4 * time.Second, true, true},
+		{"four of five, for long", 5, "c", 100, 4 * time.Second, false, true},
+		{"two restarts", 3, "a", 2, 20 * time.Second, false, false},
+		{"occasional restarts", 3, "a", 8, time.Minute, false, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c, err := New(Config{Nodes: map[string]int{"eu": tc.nodes}, Shards: 4, Seed: 1, Load: new(scenario).load})
@@ -36,9 +38,11 @@ func TestCrashLoop(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.Run(15 * time.Minute)
-			// The spare is now too old to be a successor. The controller, which this simulator omits, records that.
-			if err := c.Apply(&placementv1.ClearSurplusCommand{Region: "eu", Surplus: 1}); err != nil {
-				t.Fatal(err)
+			if !tc.successor { // the controller, which this simulator omits, ends the surplus after ten minutes
+				err := c.Apply(&placementv1.ClearSurplusCommand{Region: "eu", Surplus: 1})
+				if err != nil || len(c.Map().Surplus) > 0 {
+					t.Fatalf("the surplus is %v: %v", c.Map().Surplus, err)
+				}
 			}
 			before, moves := int(placement.ReplicaCounts(c.Map())[3]), c.Result.Moves
 			for range tc.restarts {

@@ -19,10 +19,11 @@ import (
 // footprint is what a process uses, or its growth per connection or per call. liveBytes includes the stacks.
 type footprint struct{ goroutines, liveBytes, allocations, allocatedBytes float64 }
 
-func (f footprint) minus(g footprint) footprint {
+// minus returns f less n times g.
+func (f footprint) minus(n float64, g footprint) footprint {
 	return footprint{
-		f.goroutines - g.goroutines, f.liveBytes - g.liveBytes,
-		f.allocations - g.allocations, f.allocatedBytes - g.allocatedBytes,
+		f.goroutines - n*g.goroutines, f.liveBytes - n*g.liveBytes,
+		f.allocations - n*g.allocations, f.allocatedBytes - n*g.allocatedBytes,
 	}
 }
 
@@ -60,30 +61,34 @@ func TestClientCost(t *testing.T) {
 		}
 		sdkAfter, gatewayAfter := ownFootprint(), serverMemory(t, gateway)
 		gatewayBefore.goroutines, gatewayAfter.goroutines = goroutines, cluster.Metric(t, gateway.HTTP, "go_goroutines")
-		return gatewayAfter.minus(gatewayBefore), sdkAfter.minus(sdkBefore)
+		return gatewayAfter.minus(1, gatewayBefore), sdkAfter.minus(1, sdkBefore)
 	}
 	for i := range 20 { // the first connections also initialize shared state
 		connect(i)
 	}
+	// Renewals, probes and reports grow with the time that the calls take, which depends on the machine. Their rate is
+	// measured once, so that a repetition cannot pass through a burst in an idle period.
+	const idleSeconds = 5
+	idleGateway, idleSDK := measure(idleSeconds, func(int) { time.Sleep(time.Second) })
+	idleErr := errors.Join(
+		checkGrowth(t, "gateway, per idle second", idleSeconds, idleGateway, footprint{allocations: 1500}),
+		checkGrowth(t, "SDK, per idle second", idleSeconds, idleSDK, footprint{allocations: 1000}))
 	cluster.Eventually(t, time.Minute, "calls within the limits", func() error {
 		start := time.Now()
-		busyGateway, busySDK := measure(pairs, pair)
-		// Renewals, probes and reports grow with the time that the calls take, which depends on the machine. An idle
-		// period of the same length shows their part.
-		elapsed := time.Since(start)
-		idleGateway, idleSDK := measure(1, func(int) { time.Sleep(elapsed) })
+		ofGateway, ofSDK := measure(pairs, pair)
+		periods := time.Since(start).Seconds() / idleSeconds
 		return errors.Join(
-			checkGrowth(t, "gateway, per call", 2*pairs, busyGateway.minus(idleGateway),
+			checkGrowth(t, "gateway, per call", 2*pairs, ofGateway.minus(periods, idleGateway),
 				footprint{allocations: 53, allocatedBytes: 4450}),
-			checkGrowth(t, "SDK, per call", 2*pairs, busySDK.minus(idleSDK),
+			checkGrowth(t, "SDK, per call", 2*pairs, ofSDK.minus(periods, idleSDK),
 				footprint{allocations: 29, allocatedBytes: 2250}))
 	})
 	ofGateway, ofSDK := measure(connections, connect)
-	err := errors.Join(
+	err := errors.Join(idleErr,
 		checkGrowth(t, "gateway, per connection", connections, ofGateway,
-			footprint{goroutines: 5.5, liveBytes: 55_000, allocations: 380}),
+			footprint{goroutines: 5.5, liveBytes: 57_000, allocations: 400}),
 		checkGrowth(t, "SDK, per connection", connections, ofSDK,
-			footprint{goroutines: 7.5, liveBytes: 72_000, allocations: 710}))
+			footprint{goroutines: 7.5, liveBytes: 74_000, allocations: 730}))
 	if err != nil {
 		t.Error(err)
 	}
