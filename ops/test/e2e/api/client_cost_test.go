@@ -72,7 +72,7 @@ func TestClientCost(t *testing.T) {
 	idleGateway, idleSDK := measure(idleSeconds, func(int) { time.Sleep(time.Second) })
 	idleErr := errors.Join(
 		checkGrowth(t, "gateway, per idle second", idleSeconds, idleGateway, footprint{allocations: 1500}),
-		checkGrowth(t, "SDK, per idle second", idleSeconds, idleSDK, footprint{allocations: 1000}))
+		checkGrowth(t, "SDK, per idle second", idleSeconds, idleSDK, footprint{allocations: 400}))
 	cluster.Eventually(t, time.Minute, "calls within the limits", func() error {
 		start := time.Now()
 		ofGateway, ofSDK := measure(pairs, pair)
