@@ -121,14 +121,14 @@ test-smoke: build test-tools
 ##@ Measure speed on an idle machine (see ops/bench/README.md)
 .PHONY: bench bench-docs bench-features
 
-bench: build $(BIN)/etcd $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (25 min); see ARGS=-h
+bench: build $(BIN)/etcd $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (30 min); see ARGS=-h
 	@ops/tools/deps.sh bench
 	@$(BIN)/bench -rows '$(ROWS)' $(ARGS)
 
 bench-docs: $(BIN)/bench ## Publish the results of `make bench ROWS=all` in docs/reference/benchmarks
 	@$(BIN)/bench -docs docs/reference $(ARGS)
 
-bench-features: build system-tools ## Measure FEATURES (all) through INTERFACES (all) with SEED (8 min); ARGS=-publish updates the docs
+bench-features: build system-tools ## Measure FEATURES (all) through INTERFACES (all) with SEED (15 min); ARGS=-publish updates the docs
 	@$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestFeatures$$' \
 	  -args -features '$(FEATURES)' -interfaces '$(INTERFACES)' -feature-seed '$(SEED)' $(ARGS)
 
