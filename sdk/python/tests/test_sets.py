@@ -292,6 +292,22 @@ def test_quotas_cover_all_partitions():
         assert _share.quota_of(14, members, size + 1) == 0
 
 
+def test_share_starts_no_thread_to_stop_a_function(a, name):
+    """Threads start one at a time, so the last of thousands of functions would be told only after the grace period."""
+    started, threads = threading.Barrier(20, timeout=30), []
+
+    def work(partition, grant):
+        started.wait()
+        if partition:
+            grant.wait()
+        else:
+            threads.append(start.call_count)
+
+    with mock.patch.object(threading.Thread, "start", autospec=True, side_effect=threading.Thread.start) as start:
+        a.share(name, 20, work)
+    assert threads == [start.call_count]
+
+
 @pytest.mark.parametrize("end", ["return", "exit", "interrupt"])
 def test_share_stops_and_awaits_every_function(a, b, name, end):
     variable, started, reasons = contextvars.ContextVar("caller"), threading.Barrier(3, timeout=30), []

@@ -16,6 +16,7 @@ from ._asyncio_driver import AsyncioDriver, LoopDrivers
 from ._base import BaseClient, Holder, ListedLock, LockInfo
 from ._call_sites import check_use
 from ._core.engine import MAX_FIND_NAMES
+from ._core.scheduler import Callback
 from ._core.transport import Json
 from ._errors import LostError
 from ._kinds import Tier
@@ -256,11 +257,14 @@ class AsyncClient(BaseClient):
             tasks[term] = asyncio.create_task(_work_on(term, work), name=term.grant.name, context=context.copy())
             tasks[term].add_done_callback(partial(finish, term))
 
-        def stop(term: _share.Term) -> None:
+        def interrupt(term: _share.Term) -> None:
             if term.grant._interrupts:  # a second cancellation would interrupt the cleanup
                 term.grant._invalidate(term.stop_reason)
             elif term in tasks:
                 tasks[term].cancel()
+
+        def stop(term: _share.Term) -> None:
+            driver.engine.scheduler.effects.append(Callback(interrupt, term))  # start may still be among the effects
 
         share = _share.Share[T](name, partitions, options, partial(AsyncGrant, driver), self._bind_hook(), start, stop)
         try:

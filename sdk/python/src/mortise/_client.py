@@ -438,7 +438,7 @@ class Client(BaseClient):
                 driver.post(partial(term.finish, UnavailableError(f"cannot start a thread for work: {e}")))
 
         def stop(term: _share.Term) -> None:
-            driver.post(partial(term.grant._hold.close, reason=term.stop_reason))
+            term.grant._hold.close(reason=term.stop_reason)
 
         share = _share.Share[T](name, partitions, options, partial(Grant, driver), self._bind_hook(), start, stop)
         try:

@@ -71,7 +71,7 @@ class Term:
 
 @dataclass(eq=False)
 class Share[T]:
-    """One call of share. Its coroutines run in the engine. The callback start must lead to Term.finish."""
+    """One call of share. Its coroutines and stop run in the engine. The callback start must lead to Term.finish."""
 
     name: str
     partitions: int
@@ -264,7 +264,7 @@ class _Member:
         self._scheduler.effects.append(Callback(self._share.start, term))
         await self._engine.wait_any([term.returned, term.stopping])
         if not term.returned.is_set:
-            self._scheduler.effects.append(Callback(self._share.stop, term))
+            self._share.stop(term)
             await self._scheduler.wait(self._scheduler.now + _GRACE, term.returned)
             if not (term.returned.is_set or hold.reason):
                 self._scheduler.log(logging.ERROR, "the work on %r is still running after its term", hold.name)
