@@ -12,7 +12,7 @@ const (
 	MaxWindow = 1024
 	// growth is the number of calls that each recent reply adds, so a window triples per round trip.
 	growth = 2
-	// replyMemory is about the time for which a reply counts.
+	// replyMemory is about the time for which a reply counts. A window grows less as round trips approach that time.
 	replyMemory = 500 * time.Millisecond
 	// halvingWait is the wait that halves a window. Twice that wait leaves a third, and so on. A steeper curve makes
 	// the windows of a few busy clients oscillate (TestScaleSaturation).
