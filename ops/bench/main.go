@@ -102,7 +102,8 @@ measures builds of Mortise instead, and runs their closed loops at the same time
 goes to standard error and tables to standard output. Ctrl-C stops all servers and keeps the
 finished rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
 
-Rows with * run only if they are named, or with ROWS=all, which omits only the http rows.
+Rows with * run only if they are named, or with ROWS=all, which selects the published rows:
+all except locks, skew, grow and the http rows.
 target needs several GB of memory, and the row of an SDK needs its language's tools.
 ROWS=scale selects nodes, skew and grow, which need about 13 minutes, root and the cgroup CPU
 controller.
