@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -75,23 +76,19 @@ func (c *Client) takeFree(ctx context.Context, q poolRequest) (grants []*Grant, 
 			return nil, err
 		case len(free) >= q.count:
 			free = slices.Sorted(slices.Values(free[:q.count]))
-			if grants, err = tryPrefix(ctx, c, free, q.opts); err == nil {
+			if grants, err = c.tryTogether(ctx, free, q.opts); err == nil {
 				return grants, nil
 			}
-			for _, g := range grants {
-				g.discard()
-			}
-			if contended = free[len(grants)]; !q.retries(ctx, err) {
+			if contended = free[0]; !q.retries(ctx, err) {
 				return nil, err
 			}
 		case !q.wait: // the error of a try describes a holder
 			i := slices.IndexFunc(q.names, func(name string) bool { return !slices.Contains(free, name) })
 			g, err := c.TryLock(ctx, q.names[i], q.opts...)
-			if g != nil {
-				g.discard()
-				continue
+			if err != nil {
+				return nil, err
 			}
-			return nil, err
+			giveBack(ctx, g)
 		case wait < watchWait && q.onQueued != nil:
 			q.onQueued(Queued{Name: q.prefix + q.names[0]})
 		}
@@ -104,6 +101,28 @@ func (c *Client) takeFree(ctx context.Context, q poolRequest) (grants []*Grant, 
 			}()
 		}
 	}
+}
+
+// tryTogether acquires all names or none. It cancels no try, because it could not wait for the end of that try's hold.
+func (c *Client) tryTogether(ctx context.Context, names []string, opts []AcquireOption) ([]*Grant, error) {
+	grants, errs := make([]*Grant, len(names)), make([]error, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		wg.Go(func() { grants[i], errs[i] = c.TryLock(ctx, name, opts...) })
+	}
+	wg.Wait()
+	if err := cmp.Or(errs...); err != nil {
+		giveBack(ctx, slices.DeleteFunc(grants, func(g *Grant) bool { return g == nil })...)
+		return nil, err
+	}
+	return grants, nil
+}
+
+// giveBack waits for the release of unused grants, which the next read would otherwise count as busy.
+func giveBack(ctx context.Context, grants ...*Grant) {
+	gs := newGrants(nil)
+	gs.add(grants...)
+	gs.undo(ctx)
 }
 
 // retries reports whether the call continues after a failed try. It pauses unless another caller has won the name.

@@ -123,6 +123,8 @@ var contract = []scenario{
 	{"lock-some takes its names together, and holds none while it waits", strictOnly(lockSomeTakesTogether)},
 	{"lock-some tries its names at once", strictOnly(lockSomeRoundTrips)},
 	{"lock-somes of overlapping pools all finish", strictOnly(lockSomeInOverlappingPools)},
+	{"a try of lock-some replaces a name that it loses", strictOnly(lockSomeTryLosesName)},
+	{"a try of lock-any ends if a busy name becomes free", strictOnly(lockAnyTryMeetsRelease)},
 
 	// Shares of partitions. The steps are in contract_shares_linux_test.go.
 	{"a share moves only the partitions of a joining or leaving worker", strictOnly(shareMovesLittle)},

@@ -282,3 +282,41 @@ func lockSomeInOverlappingPools(t *trial) {
 	}))
 	t.awaitInUse()
 }
+
+// tryWithRace starts a try on a slow link, and calls change between the try's read and the acquires that follow it.
+func (c *sdkClient) tryWithRace(r request, change func()) *call {
+	const roundTrip = 400 * time.Millisecond
+	c.works()
+	c.setLink(condition{delay: roundTrip})
+	defer c.setLink(condition{})
+	r.Op, r.Try = opLockAny, true
+	job := c.start(r)
+	c.t.awaitLock(turnOf(r.Names...), 1, 0)
+	time.Sleep(roundTrip * 3 / 2)
+	change()
+	return job.returns(succeeded, errHeld)
+}
+
+// lockSomeTryLosesName leaves enough names free, so the try must not count its own discarded grants as busy.
+func lockSomeTryLosesName(t *trial) {
+	names := t.set(12) // more than a new client's window, so some tries are unanswered when the first fails
+	for _, taken := range []string{names[0], names[len(names)-1]} {
+		ctx, release := t.test.Context(), func() {}
+		job := t.open(request{}).tryWithRace(request{Names: names, Count: len(names) - 1}, func() {
+			if g, err := t.rival.TryLock(ctx, taken); err == nil { // on a slow machine, the rival can be late
+				release = func() { g.Release(ctx) }
+			}
+		})
+		job.succeeds().do(opRelease).succeeds()
+		release()
+		t.awaitInUse()
+	}
+}
+
+// lockAnyTryMeetsRelease frees a name that the try has read as busy.
+func lockAnyTryMeetsRelease(t *trial) {
+	names := t.set(2)
+	release := t.rivalLocks(names[0])
+	t.rivalLocks(names[1])
+	t.open(request{}).tryWithRace(request{Names: names}, release).within(3 * second)
+}

@@ -21,7 +21,7 @@ const singleTries = 32;
  * deadlock.
  */
 export async function lockAll(
-  locker: Locker, names: string[], options: LockOptions, bounds: Bounds, singles = singleTries,
+  locker: Locker, names: string[], options: LockOptions, bounds: Bounds, hasTurn = false,
 ): Promise<Grant[]> {
   const grants: Grant[] = [];
   const discards = new Set<Promise<unknown>>(); // in flight
@@ -47,7 +47,8 @@ export async function lockAll(
     } catch (e) {
       tryError = e; // the acquire that follows reports a permanent error, a loss or an abort
     }
-    cancel.abort(); // a slow shard must not prolong the grants that will be discarded
+    // A slow shard must not prolong the grants that will be discarded, but a pool would read a cancelled try as busy.
+    if (!hasTurn) cancel.abort();
     for (const result of (await settled).slice(grants.length - before)) {
       if (result.status === "rejected") continue;
       const release: Promise<unknown> = discard(result.value).then(() => discards.delete(release));
@@ -60,7 +61,7 @@ export async function lockAll(
     // Simultaneous calls that give up soon could each get some names, and all fail, so they take their first names one
     // at a time. A signal can be a timeout too.
     const givesUpSoon = options.signal || bounds.until - now() <= shortWaitMs;
-    const singly = bounds.waits ? (givesUpSoon ? 1 : 0) : singles;
+    const singly = bounds.waits ? (givesUpSoon ? 1 : 0) : hasTurn ? 0 : singleTries;
     for (let size = maxTries; grants.length < names.length; ) {
       const isSingle = grants.length < singly;
       const batch = names.slice(grants.length, grants.length + (isSingle ? 1 : size));

@@ -108,7 +108,7 @@ export class PoolCall {
       const chosen = new Set(free.slice(0, count));
       const sorted = names.filter((name) => chosen.has(name));
       try {
-        return await lockAll(locker, sorted, options, { ...bounds, waits: false }, 0); // the turn excludes its rivals
+        return await lockAll(locker, sorted, options, { ...bounds, waits: false }, true);
       } catch (e) {
         if (e instanceof HeldError) onContended(free[0]);
         else if (bounds.waits && isTransient(e) && !exceedsHolds(e)) await sleep(pauseMs, ...bounds.signals);

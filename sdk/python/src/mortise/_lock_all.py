@@ -28,14 +28,14 @@ async def acquire(
     owner: object = None,
     until: float | None = None,
     hook: Hook | None = None,
-    single_tries: int = _SINGLE_TRIES,
+    has_turn: bool = False,
 ) -> AcquiredAll:
     """Acquire the locks of sorted names. If that fails, release those that it has acquired."""
     engine.check_nesting(names, options, owner)
     until = engine.config.limit(engine.scheduler.now, options.get("timeout")) if until is None else until
-    prefix = _Prefix(engine, options, wrap, owner, until, hook)
+    prefix = _Prefix(engine, options, wrap, owner, until, hook, has_turn)
     try:
-        await prefix.extend_to(names, single_tries)
+        await prefix.extend_to(names)
         group = Group([acquired.hold for acquired in prefix.kept])
         for hold in group.holds:
             hold.group = group
@@ -59,10 +59,11 @@ class _Prefix:
         owner: object,
         until: float,
         hook: Hook | None,
+        has_turn: bool,
     ) -> None:
         self.kept: list[Acquired] = []
         self.watchers: list[Task[None]] = []  # each ends when one of its holds becomes invalid
-        self._engine, self._options, self._until = engine, options, until
+        self._engine, self._options, self._until, self._has_turn = engine, options, until, has_turn
         self._acquire = partial(Engine.acquire, wrap=wrap, owner=owner, hook=hook)
         self._handover = Handover()
         self._terms: list[Flag] = []  # parallel to kept
@@ -70,10 +71,10 @@ class _Prefix:
         self._invalid = Flag()
         self._releases: dict[str, Task[bool] | None] = {}  # the latest of each name that was given up
 
-    async def extend_to(self, names: Sequence[str], single_tries: int) -> None:
+    async def extend_to(self, names: Sequence[str]) -> None:
         engine, batch, timeout = self._engine, _MAX_TRIES, self._options.get("timeout")
         # Simultaneous calls that cannot wait for each other could each get some names, and all fail.
-        singly = 0 if timeout is None or timeout > _SHORT_WAIT else 1 if timeout else single_tries
+        singly = 0 if self._has_turn or timeout is None or timeout > _SHORT_WAIT else 1 if timeout else _SINGLE_TRIES
         for name in names[:singly]:
             if error := await self._take([name], self._options, self._until):
                 raise error
@@ -99,6 +100,8 @@ class _Prefix:
         engine, start = self._engine, len(self.kept)
         tasks = [engine.fork(partial(self._acquire, name=name, options=options, until=until), until) for name in names]
         try:
+            for task in tasks if self._has_turn else ():  # the pool's next read would count a cancelled try as busy
+                await engine.wait(task.done)
             for task in tasks:
                 if not task.done.is_set:
                     await self._wait(task)

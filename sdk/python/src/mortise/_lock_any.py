@@ -35,7 +35,7 @@ class Pool:
         self._turn, self._waits = turn_of(names), options.get("timeout") != 0
         self._query: Json = {"names": names, "count": count}
         # The acquires have no owner, so a name of an enclosing block is only busy. Another name can become free.
-        self._lock = partial(_lock_all.acquire, wrap=wrap, wrap_all=wrap_all, hook=hook, single_tries=0)
+        self._lock = partial(_lock_all.acquire, wrap=wrap, wrap_all=wrap_all, hook=hook, has_turn=True)
         self._obstacle: MortiseError | None = None  # explains a timeout
         self._contended, self._is_contended = "", Flag()
 
@@ -109,7 +109,8 @@ class Pool:
                     self._obstacle = copy.copy(e)
                     await engine.scheduler.wait(min(engine.scheduler.now + _PAUSE, self._until))
             elif not self._waits:  # the error of a try describes a holder
-                engine.release(*(await attempt([min(set(self._names).difference(free))], until=until)).holds)
+                freed = await attempt([min(set(self._names).difference(free))], until=until)
+                await engine.released(*freed.holds, until=self._until)  # or the next read would count it as busy
             else:
                 self._obstacle, query = self._busy(), {**query, "wait_ms": BLOCK_MS}
             if contended and self._waits and self._count == 1 and not self._contended:

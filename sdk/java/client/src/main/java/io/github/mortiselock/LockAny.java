@@ -3,6 +3,7 @@ package io.github.mortiselock;
 import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Json;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.SequencedSet;
@@ -66,7 +67,7 @@ final class LockAny {
             } else if (!waits && found.strings("free").size() < pool.count()) {
                 PendingGrant attempt = startTry(pool.firstBusy(found.strings("free")));
                 limit.await(attempt); // its error describes a holder
-                discard(List.of(attempt));
+                giveBack(List.of(attempt));
             }
             return read.resultNow();
         } finally {
@@ -89,7 +90,7 @@ final class LockAny {
                 return tries;
             } catch (LockHeldException e) {
                 busy = e;
-                discard(tries);
+                giveBack(tries);
             } catch (UnavailableException | QuotaException e) {
                 discard(tries);
                 if (!waits || !QuotaException.allowsRetry(e) || !limit.pause(PAUSE_NANOS)) {
@@ -111,6 +112,18 @@ final class LockAny {
     private PendingGrant start(String name, LockOptions with) {
         surplus.add(client.acquire(name, with, 0, false));
         return surplus.getLast();
+    }
+
+    /** Waits for some tries and for the release of their grants, which the next read would otherwise count as busy. */
+    private void giveBack(List<PendingGrant> tries) throws InterruptedException {
+        List<CompletableFuture<?>> releases = new ArrayList<>();
+        for (PendingGrant attempt : tries) {
+            if (limit.awaitDone(attempt) && !attempt.isCompletedExceptionally()) {
+                releases.add(attempt.resultNow().releaseAsync());
+            }
+        }
+        limit.awaitDone(CompletableFuture.allOf(releases.toArray(CompletableFuture<?>[]::new)));
+        discard(tries);
     }
 
     private void discard(List<PendingGrant> acquires) {
