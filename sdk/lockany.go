@@ -120,6 +120,8 @@ func (c *Client) tryTogether(ctx context.Context, names []string, opts []Acquire
 
 // giveBack waits for the release of unused grants, which the next read would otherwise count as busy.
 func giveBack(ctx context.Context, grants ...*Grant) {
+	ctx, cancel := context.WithTimeout(ctx, TryLimit) // the caller has the turn
+	defer cancel()
 	gs := newGrants(nil)
 	gs.add(grants...)
 	gs.undo(ctx)

@@ -101,6 +101,7 @@ var contract = []scenario{
 	// Sets of names. The steps are in contract_sets_linux_test.go.
 	{"lock-all takes 1,000 free names in ten round trips", strictOnly(lockAllRoundTrips)},
 	{"lock-all holds no later name while it waits, and leaves no minimum hold there", strictOnly(lockAllKeepsPrefix)},
+	{"a failed try of lock-all has freed its names when it returns", strictOnly(lockAllTryFreesNames)},
 	{"lock-alls of overlapping sets all finish", lockAllsOverlap},
 	{"of two simultaneous tries of lock-all, one succeeds", strictOnly(lockAllTriesAtOnce)},
 	{"an empty or oversized set names the limit", strictOnly(setLimits)},

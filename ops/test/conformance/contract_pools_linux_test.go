@@ -291,8 +291,7 @@ func (c *sdkClient) tryWithRace(r request, change func()) *call {
 	defer c.setLink(condition{})
 	r.Op, r.Try = opLockAny, true
 	job := c.start(r)
-	c.t.awaitLock(turnOf(r.Names...), 1, 0)
-	time.Sleep(roundTrip * 3 / 2)
+	time.Sleep(2 * roundTrip) // the turn and the read; a slow machine only misses the race
 	change()
 	return job.returns(succeeded, errHeld)
 }

@@ -58,6 +58,17 @@ func lockSomeRoundTrips(t *trial) {
 	c.setLink(condition{})
 }
 
+func lockAllTryFreesNames(t *trial) {
+	c, names := t.open(request{}), t.set(3)
+	t.rivalLocks(names[2])
+	c.works()
+	c.setLink(condition{delay: 500 * time.Millisecond})
+	c.start(request{Op: opLockAll, Names: names, Try: true}).returns(errHeld)
+	inUse := t.inUse()
+	t.require(slices.Equal(inUse, names[2:]), "%q are in use", inUse)
+	c.setLink(condition{})
+}
+
 func lockAllKeepsPrefix(t *trial) {
 	names := t.set(30)
 	release := t.rivalLocks(names[10])

@@ -103,7 +103,8 @@ export class PoolCall {
     for (let waitMs = 1; ; waitMs = readWaitMs) {
       const { free, contended, busyName } = await this.read(bounds.waits ? waitMs : 0, bounds);
       if (contended) onContended(contended);
-      if (busyName && !bounds.waits) await locker.lock(busyName, options, bounds).then(discard); // to name a holder
+      const freed = busyName && !bounds.waits && (await locker.lock(busyName, options, bounds)); // to name a holder
+      if (freed) await settleWithin(bounds, [discard(freed)]);
       if (busyName) continue;
       const chosen = new Set(free.slice(0, count));
       const sorted = names.filter((name) => chosen.has(name));

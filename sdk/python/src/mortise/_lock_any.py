@@ -110,7 +110,8 @@ class Pool:
                     await engine.scheduler.wait(min(engine.scheduler.now + _PAUSE, self._until))
             elif not self._waits:  # the error of a try describes a holder
                 freed = await attempt([min(set(self._names).difference(free))], until=until)
-                await engine.released(*freed.holds, until=self._until)  # or the next read would count it as busy
+                with suppress(LostError):  # without this wait, the next read would count the name as busy
+                    await engine.released(*freed.holds, until=self._until)
             else:
                 self._obstacle, query = self._busy(), {**query, "wait_ms": BLOCK_MS}
             if contended and self._waits and self._count == 1 and not self._contended:

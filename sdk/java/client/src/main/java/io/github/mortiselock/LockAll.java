@@ -43,8 +43,12 @@ final class LockAll {
         try {
             lockInOrder();
             return Grants.handOver(kept);
+        } catch (LockHeldException e) { // the caller's next try would otherwise find these names busy
+            var releases = kept.stream().map(Grant::releaseAsync).toArray(CompletableFuture<?>[]::new);
+            limit.awaitDone(CompletableFuture.allOf(releases));
+            throw e;
         } catch (InterruptedException | RuntimeException | Error e) {
-            // No work has run, so a loss does not extend to the other locks. To wait could exceed the caller's limit.
+            // No work has run, so a loss does not extend to the other locks.
             kept.forEach(Grant::releaseAsync);
             throw e;
         }

@@ -92,7 +92,7 @@ final class LockAny {
                 busy = e;
                 giveBack(tries);
             } catch (UnavailableException | QuotaException e) {
-                discard(tries);
+                giveBack(tries);
                 if (!waits || !QuotaException.allowsRetry(e) || !limit.pause(PAUSE_NANOS)) {
                     throw e;
                 }
