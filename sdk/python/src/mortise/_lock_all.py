@@ -100,8 +100,9 @@ class _Prefix:
         engine, start = self._engine, len(self.kept)
         tasks = [engine.fork(partial(self._acquire, name=name, options=options, until=until), until) for name in names]
         try:
-            for task in tasks if self._has_turn else ():  # the pool's next read would count a cancelled try as busy
-                await engine.wait(task.done)
+            if self._has_turn:  # the pool's next read would count a cancelled try as busy
+                for task in tasks:
+                    await engine.wait(task.done)
             for task in tasks:
                 if not task.done.is_set:
                     await self._wait(task)
